@@ -1,4 +1,4 @@
-//! The algorithms of keys. A key's algorithm says what the key does.
+//! Key algorithms. A key's algorithm determines which operations the key supports.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer, labeled_enum};
 use Family::*;
@@ -6,11 +6,11 @@ use HashAlgorithm::*;
 use TransitMode::*;
 use std::fmt;
 
-/// One line for each algorithm: its number in records and in `keys.proto`, its name, and its parameters.
+/// Defines `Algorithm`. Each input line gives one algorithm's number (used in records and in `keys.proto`), name and parameters.
 macro_rules! algorithms {
     ($($code:literal $variant:ident $word:literal $family:expr;)+) => {
         labeled_enum! {
-            /// The names match Google Cloud KMS, for the algorithms that Google Cloud KMS has.
+/// If Google Cloud KMS has the same algorithm, the name here matches Google's name.
             Algorithm { $($variant = $code $word),+ }
         }
 
@@ -80,7 +80,7 @@ pub enum Family {
     Ed25519,
     Ecdsa(Curve),
     MlDsa(MlDsaSet),
-    /// The number is the modulus length in bits. If the algorithm has several schemes, this variant names the default scheme.
+    /// The `usize` is the modulus length in bits. If callers may choose the hash and padding, the other two fields are the defaults.
     Rsa(RsaScheme, usize, HashAlgorithm),
     MlKem768,
     MlKem1024,
@@ -89,7 +89,7 @@ pub enum Family {
     Ecdh(Curve),
     /// A cipher with the format of Vault's Transit engine. Each version also has an HMAC key.
     Transit(TransitCipher, TransitMode),
-    /// Transit's type `hmac`: one key for all hashes.
+    /// A key of Vault Transit's type `hmac`. The same key works with every hash algorithm.
     TransitHmac,
 }
 
@@ -100,7 +100,8 @@ pub enum TransitCipher {
     ChaCha20Poly1305,
 }
 
-/// The mode is part of the algorithm, because callers can change labels. A changed mode could make a key repeat its nonces.
+/// How a Transit key derives its encryption keys and nonces. The mode must never change, or the key could repeat a nonce. So the
+/// mode is part of the algorithm instead of a key label, which callers can change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransitMode {
     Plain,
@@ -126,7 +127,7 @@ pub enum Curve {
 }
 
 impl Curve {
-    /// The length of a private key, of a coordinate, and of r and s.
+    /// Returns the length in bytes of a private key, of a point coordinate, and of each signature value (r and s).
     pub fn scalar_bytes(self) -> usize {
         match self {
             Curve::P256 | Curve::Secp256k1 => 32,
@@ -135,7 +136,7 @@ impl Curve {
         }
     }
 
-    /// As in JOSE (RFC 7518 §6.2.1.1, RFC 8812 §3.1).
+    /// Returns the curve's name in JOSE (RFC 7518 §6.2.1.1, RFC 8812 §3.1).
     pub fn name(self) -> &'static str {
         match self {
             Curve::P256 => "P-256",
@@ -164,7 +165,7 @@ pub enum RsaScheme {
 }
 
 labeled_enum! {
-    /// What a key can be asked to do. The text completes the message "this key cannot".
+/// An operation that a key can be asked to perform. Each label completes the error message "this key cannot ...".
     Purpose {
         Encrypt = 1 "encrypt or decrypt",
         Envelope = 2 "make data keys, or encrypt more than 64 KiB",
@@ -194,7 +195,7 @@ impl Algorithm {
         matches!(self.family(), Transit(..) | TransitHmac)
     }
 
-    /// True if an import from Vault's Transit engine can give this algorithm.
+    /// True if a key that is imported from Vault's Transit engine can have this algorithm.
     pub fn exists_in_vault(self) -> bool {
         match self.family() {
             Transit(..) | TransitHmac | Ed25519 => true,
@@ -247,7 +248,7 @@ impl Algorithm {
     }
 }
 
-/// One bit for each algorithm, by its number. Stored as an ascending list.
+/// A set of algorithms. In memory it has one bit per algorithm number. It is stored as a list in ascending order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AlgorithmSet(u64);
 

@@ -18,8 +18,8 @@ const DOMAIN: &[u8] = b"claviger/v1/approval\0";
 /// Longest request body that can wait for approval, in bytes.
 pub const APPROVAL_BYTES_MAX: usize = 64 << 10;
 
-/// Calls that need approval in a new cluster, unless its init request says otherwise. Adding a node or an HSM slot gives out the
-/// root key. Allowing a denied certificate undoes a deliberate decision.
+/// Calls that need approval in a new cluster, unless its init request says otherwise. Adding a node or an HSM slot is listed
+/// because it gives out the root key. Allowing a denied certificate is listed because it undoes a deliberate decision.
 const DEFAULT_OPERATIONS: [Operation; 3] =
     [Operation::CreateJoinTicket, Operation::AddSlot, Operation::AllowCertificate];
 
@@ -31,8 +31,8 @@ pub struct ApprovalPolicy {
 }
 
 impl ApprovalPolicy {
-    /// Returns None if `approvals` is 0, if a call is not approvable, or if only one of `SetRole` and `DeleteRole` needs approval.
-    /// In the last case, an administrator could remove all other administrators without approval.
+    /// Returns None if `approvals` is 0, or if an operation does not support approval. Also returns None if only one of `SetRole` and
+    /// `DeleteRole` is listed, because an administrator could then remove all other administrators without approval.
     pub fn new(approvals: u8, mut operations: Vec<Operation>) -> Option<ApprovalPolicy> {
         operations.sort_unstable();
         operations.dedup();
@@ -41,16 +41,16 @@ impl ApprovalPolicy {
         good.then_some(ApprovalPolicy { approvals, operations })
     }
 
-    /// The policy of a new cluster. It requires `threshold` approvals, but no more than there are custodians besides the
-    /// requester.
+    /// Returns the policy for a new cluster. It requires `threshold` approvals, capped at the number of custodians minus one, because
+    /// requesters cannot approve their own calls.
     pub fn default_for_new_cluster(threshold: u8, custodians: usize) -> Option<ApprovalPolicy> {
         let others = u8::try_from(custodians.saturating_sub(1)).unwrap_or(u8::MAX);
         ApprovalPolicy::new(threshold.min(others), DEFAULT_OPERATIONS.into())
     }
 
     /// Extends this policy so that new credentials and issuers also need approval. With a credential or an issuer, an administrator
-    /// could use keys without a certificate from the CA. An empty policy stays empty, because the founders chose that no call needs
-    /// approval.
+    /// could use keys without a certificate from the CA. An empty policy stays empty, because it means that the cluster's owners chose
+    /// not to require approval for any call.
     pub fn with_credential_operations(mut self) -> ApprovalPolicy {
         if self.operations.is_empty() {
             return self;
@@ -61,8 +61,8 @@ impl ApprovalPolicy {
         self
     }
 
-    /// Refuses a policy that requires more approvals than the share threshold, or more than there are custodians
-    /// besides the requester, whose own approval does not count.
+    /// Refuses a policy that requires more approvals than the share threshold. Also refuses a policy that requires the approval of
+    /// every custodian, because the requester's own approval does not count.
     pub fn check_satisfiable(&self, threshold: u8, custodians: usize) -> Result<(), InvalidRequest> {
         if self.approvals > threshold {
             return Err(InvalidRequest::BadRequest(
@@ -100,17 +100,17 @@ impl ApprovalPolicy {
         &self.operations
     }
 
-    /// True if the call needs approval: it is listed, or it could bypass a call that is listed. An administrator who
-    /// imports a key knows its material, and needs no role to use it. A security key is part of an administrator's
-    /// rights.
+    /// True if the call needs approval, either because the policy lists it or because it could bypass a listed call. For example,
+    /// `ImportKey` could bypass `SetRole`: an administrator who imports a key knows its material, and needs no role to use it. Changes
+    /// to security keys count as role changes, because a security key is part of an administrator's rights.
     pub fn requires_approval(&self, operation: Operation) -> bool {
         let implied_by = match operation {
             Operation::EnableKeyVersion => Operation::EnableKey,
             Operation::AttachKey => return self.requires_approval(Operation::ImportKey),
             Operation::ImportKey | Operation::AddSecurityKey => Operation::SetRole,
-            // A credential has the rights of its identity.
+            // Creating a credential is like granting a role, because the credential has all rights of its identity.
             Operation::CreateCredential | Operation::SetIssuer => Operation::SetRole,
-            // Deleting an alias and creating it again also moves it.
+            // Deleting an alias and creating it again has the same effect as `UpdateAlias`.
             Operation::DeleteAlias => Operation::UpdateAlias,
             Operation::RemoveSecurityKey => Operation::DeleteRole,
             other => other,
@@ -253,7 +253,7 @@ pub struct ApprovalRecord {
     pub approvals: Vec<Approval>,
     /// When the call was executed. After that its approvals no longer count; they are kept for later verification.
     pub executed_at: Option<UnixMs>,
-    /// See [`ChangeRequest::effect`](crate::decide::ChangeRequest::effect). It is encoded last, and only if it is set.
+    /// See [`ChangeRequest::effect`](crate::decide::ChangeRequest::effect). This field is encoded last, and is omitted if it is None.
     pub effect: Option<Digest>,
 }
 

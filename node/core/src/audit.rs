@@ -1,6 +1,6 @@
 //! Audit: every attempt leaves an audit record with typed fields, never a dump of the request. The audit log holds these records.
 //!
-//! A call that changes the ledger leaves two records. The *intent* travels in the transaction, before the outcome is known. The
+//! A call that changes the ledger leaves two records. The *intent* record is part of the transaction, so it has no outcome yet. The
 //! *closing* record holds the intent's hash and the outcome; it is written to the audit log before the caller gets a response.
 
 mod call_details;
@@ -31,16 +31,16 @@ const FORMAT: u16 = 1;
 const FORMAT_TWO_KEYS: u16 = 2;
 /// Format of a record with [`CallDetails`], or of a workload's call.
 const FORMAT_WITH_DETAILS: u16 = 3;
-/// Format of a record for a call that a cut-off node answered. It has the same fields as the previous format.
+/// Format of a record for a call that a node answered while it was cut off from the leader. It has the same fields as format 3.
 const FORMAT_CUT_OFF: u16 = 4;
 const INTENT_DOMAIN: &[u8] = b"claviger/v1/intent\0";
 
-/// One attempt, or several similar attempts.
+/// The audit record of one attempted call, or of several similar attempts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditRecord {
     /// Position in the audit log, from 1. An intent has 0, because it is not in the audit log.
     pub number: u64,
-    /// By the clock of the node that wrote it.
+    /// When the record was written, by the clock of the node that wrote it.
     pub time: UnixMs,
     /// The node that wrote it.
     pub node: NodeId,
@@ -50,13 +50,14 @@ pub struct AuditRecord {
     pub key_hash: Option<KeyHash>,
     /// None for connections that ended before a call.
     pub operation: Option<Operation>,
-    /// HMAC of a key's name or of a [`crate::decide::subject`], never the name itself. None while sealed, and for calls without a resource.
+    /// The HMAC of a key's name or of a [`crate::decide::subject`] text. The name itself is never recorded. None if the node is sealed,
+    /// or if the call has no resource.
     pub resource: Option<ResourceTag>,
-    /// For a re-encryption, the key of the new ciphertext. For a change of roles, the right that was granted or revoked
-    /// ([`crate::decide::subject`]).
+    /// For a re-encryption, this tag identifies the key of the new ciphertext. For a role change, it identifies the right that was
+    /// granted or revoked ([`crate::decide::subject`]).
     pub destination: Option<ResourceTag>,
     pub outcome: OutcomeCode,
-    /// The revision that the response reflects; 0 for none.
+    /// The revision of the state that the response was based on, or 0 if there is none.
     pub revision: Version,
     /// How many attempts the record stands for: similar attempts that ended together, items of one batch, or chunks of one
     /// stream. With [`OutcomeCode::Removed`], the number of removed records.
@@ -65,7 +66,7 @@ pub struct AuditRecord {
     pub txn: Option<TxnId>,
     /// On a closing record, the [`AuditRecord::intent_hash`] of its intent.
     pub intent: Option<Digest>,
-    /// Empty below feature level 7.
+    /// Where the call came from and what it used. Empty if the cluster's feature level is below 7.
     pub details: CallDetails,
 }
 
@@ -192,18 +193,18 @@ impl Canonical for ResourceTag {
 /// How a node received the root key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OpenedBy {
-    /// Custodians unsealed the node, or a peer that then passed the key on.
+    /// Custodians unsealed this node, or they unsealed a peer that then sent the root key to this node.
     Custodians,
-    /// The node's HSM unlocked it, without custodians.
+    /// The node's HSM unlocked the root key, without custodians.
     Hsm,
-    /// Peers sent it at the node's request, without custodians.
+    /// The node asked its peers for the root key and received it, without custodians.
     Peers,
-    /// The key file of its static slot.
+    /// The node unlocked its static slot with a key file.
     KeyFile,
 }
 
 impl OpenedBy {
-    /// In the order of their numbers in an audit record, from 1.
+    /// All variants, in the order of the numbers that encode them in an audit record. The numbers start at 1.
     pub const ALL: [OpenedBy; 4] = [OpenedBy::Custodians, OpenedBy::Hsm, OpenedBy::Peers, OpenedBy::KeyFile];
 
     fn as_str(self) -> &'static str {
@@ -223,7 +224,7 @@ pub enum OutcomeCode {
     Ok,
     /// The caller must change the request.
     Refused(InvalidRequestKind),
-    /// No role allows it.
+    /// None of the caller's roles allows the call.
     Denied,
     /// The caller was not authenticated.
     Unauthenticated,

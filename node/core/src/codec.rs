@@ -1,6 +1,7 @@
-//! The canonical binary form of everything that is signed, hashed or stored: big-endian, fixed width, `LP` for variable lengths.
+//! The canonical binary form of everything that is signed, hashed or stored. Integers are big-endian and have a fixed width.
 //!
-//! `LP(x)` is a u32 length and then x. A reader refuses trailing bytes, and trusts no length before the bytes are there.
+//! A value of variable length is written as `LP(x)` (length-prefixed): a u32 length, followed by x. A reader refuses trailing
+//! bytes. It does not trust a length until it has checked that the input has that many bytes.
 
 use std::fmt;
 
@@ -37,7 +38,7 @@ impl std::error::Error for Malformed {}
 pub trait Canonical: Sized {
     fn write(&self, w: &mut Writer);
 
-    /// Leaves `r` at the end of the value.
+    /// Decodes one value, and leaves `r` positioned just after it.
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed>;
 
     fn to_bytes(&self) -> Vec<u8> {
@@ -57,7 +58,8 @@ pub trait Canonical: Sized {
 
 pub struct Writer(Vec<u8>);
 
-/// Preallocates enough for most keys and small records. An empty buffer would be copied and wiped five times to reach that size.
+/// Preallocates enough for most keys and small records. A buffer that started empty would be copied and wiped five times while it
+/// grew to that size.
 impl Default for Writer {
     fn default() -> Self {
         Writer::with_capacity(128)
@@ -86,7 +88,7 @@ impl Writer {
     pub fn bool(&mut self, x: bool) -> &mut Self {
         self.u8(u8::from(x))
     }
-    /// The bytes without a length: for fixed widths only.
+    /// Writes the bytes without a length prefix. Use this only for values of fixed width.
     pub fn raw(&mut self, x: &[u8]) -> &mut Self {
         self.0.extend_from_slice(x);
         self
@@ -159,7 +161,7 @@ impl<'a> Reader<'a> {
             _ => Err(Malformed::Invalid("a boolean is neither 0 nor 1")),
         }
     }
-    /// `LP(x)` of at most `bytes_max` bytes.
+    /// Reads a length-prefixed value, `LP(x)`, of up to `bytes_max` bytes.
     pub fn len_prefixed(&mut self, bytes_max: usize) -> Result<&'a [u8], Malformed> {
         let n = self.u32()? as usize;
         if n > bytes_max {
@@ -167,11 +169,11 @@ impl<'a> Reader<'a> {
         }
         self.raw(n)
     }
-    /// `LP` of UTF-8 text of at most `bytes_max` bytes.
+    /// Reads a length-prefixed UTF-8 text of up to `bytes_max` bytes.
     pub fn text(&mut self, bytes_max: usize) -> Result<&'a str, Malformed> {
         std::str::from_utf8(self.len_prefixed(bytes_max)?).map_err(|_| Malformed::Invalid("a text is not UTF-8"))
     }
-    /// A u32 count of at most `count_max`, then that many items.
+    /// Reads a u32 count of up to `count_max`, and then that many items.
     pub fn list<T: Canonical>(&mut self, count_max: usize) -> Result<Vec<T>, Malformed> {
         let n = self.u32()? as usize;
         if n > count_max {

@@ -1,4 +1,4 @@
-//! Credentials of programs without a certificate: access keys, and subjects of JWT issuers.
+//! Credentials for programs that have no certificate. A credential is either an access key or the subject of a JWT issuer.
 
 mod issuer;
 pub mod jws;
@@ -22,11 +22,11 @@ use std::ops::RangeInclusive;
 use std::{fmt, str::FromStr};
 
 pub const CREDENTIALS_MAX: usize = 4_096;
-/// Maximum number of credentials for one subject. Checking a JWT that is not cached costs one read for each slot.
+/// Maximum number of credentials for one subject. Checking a JWT that is not cached costs this many record reads, one per slot.
 pub const SUBJECT_SLOTS: u8 = 32;
 pub const ACCESS_KEY_LIFETIME_MS_DEFAULT: u64 = 90 * DAY_MS;
 pub const LIFETIME_MS_MAX: u64 = 36_525 * DAY_MS;
-/// The upper limit is Vault's default. It is meant for programs that log in only once.
+/// The allowed lifetimes of a login token. The upper limit equals Vault's default, and is meant for programs that log in only once.
 pub const LOGIN_LIFETIME_MS: RangeInclusive<u64> = 1_000..=32 * DAY_MS;
 const CLAIMS_MAX: usize = 8;
 /// Longest name or value of a claim.
@@ -34,7 +34,7 @@ const CLAIM_BYTES_MAX: usize = 512;
 
 const FORMAT: u16 = 1;
 const FORMAT_WITH_NESTED_CLAIMS: u16 = 2;
-/// Used only for access keys, which have no claims.
+/// Format of a credential with its own login lifetime. Only access keys use it, and they have no claims.
 const FORMAT_WITH_LOGIN_LIFETIME: u16 = 3;
 const ID_PREFIX: &str = "CLAV";
 const KEY_HASH_DOMAIN: &[u8] = b"claviger/v1/credential\0";
@@ -120,14 +120,14 @@ impl Subject {
         self.claims.keys().filter(|name| name.starts_with('/'))
     }
 
-    /// True if this requires all claims of `other`, and more.
+    /// True if this subject requires all claims that `other` requires, and at least one more.
     pub fn is_narrower_than(&self, other: &Subject) -> bool {
         self.claims.len() > other.claims.len()
             && other.claims.iter().all(|(name, value)| self.claims.get(name) == Some(value))
     }
 }
 
-/// Refuses characters that hide or reorder other characters, because custodians read these texts before they approve them.
+/// Refuses characters that hide or reorder other characters, because custodians must be able to read exactly what they approve.
 fn check_claim_text(field: &'static str, text: &str) -> Result<(), InvalidRequest> {
     if text.len() > CLAIM_BYTES_MAX {
         return Err(InvalidRequest::FieldTooLong(field, CLAIM_BYTES_MAX));
@@ -167,19 +167,19 @@ impl Canonical for Subject {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credential {
     pub id: CredentialId,
-    /// The grants of this identity apply.
+    /// The identity that the credential authenticates as. The credential has this identity's grants.
     pub identity: SpiffeId,
     /// In the AWS KMS API, the tenant to use for names that contain no account.
     pub tenant: Option<Segment>,
-    /// None for an access key.
+    /// The JWTs that authenticate as this credential. None if the credential is an access key.
     pub subject: Option<Subject>,
-    /// True if the subject's claims also match members of lists, and may be JSON pointers. False for credentials from before
-    /// feature level 8: they must not accept more JWTs than custodians approved.
+    /// True if a required claim also matches a member of a list, and its name may be a JSON pointer. False for credentials that were
+    /// created before feature level 8, because they must not accept more JWTs than custodians approved.
     pub has_nested_claims: bool,
     pub expires: Option<UnixMs>,
     pub created_by: Identity,
     pub created: UnixMs,
-    /// Only for an access key.
+    /// The maximum lifetime of this access key's login tokens. Only an access key can set it.
     pub login_lifetime_ms: Option<u64>,
 }
 
@@ -231,7 +231,8 @@ impl Canonical for Credential {
     }
 }
 
-/// The plaintext of a credential's record. It holds the secret, not a hash of it, because AWS's signatures need that.
+/// The plaintext of a credential's record. It holds the secret itself instead of a hash, because the secret is needed to verify
+/// AWS request signatures.
 pub struct CredentialRecord {
     pub credential: Credential,
     pub secret: CredentialSecret,
@@ -253,8 +254,8 @@ impl Canonical for CredentialRecord {
     }
 }
 
-/// The day on which a credential was last used, in days since 1970. It is a separate record, so that updating it does not end
-/// streams.
+/// The day on which a credential was last used, in days since 1970. It is stored separately from the credential, so that updating
+/// the day does not end open streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CredentialUse(pub u32);
 

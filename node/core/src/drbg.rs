@@ -1,4 +1,4 @@
-//! Randomness as a value: the node's entropy source draws it, the caller passes it in, and its use consumes it.
+//! Passes randomness as a value. The node's entropy source generates the bytes, the caller passes them in, and each use consumes them.
 
 use crate::secret::{Secret, StackUse, with_wiped_stack};
 use rand_chacha::ChaCha20Rng;
@@ -19,7 +19,7 @@ use zeroize::optimization_barrier;
 pub struct Fresh<const N: usize>(Secret<N>);
 
 impl<const N: usize> Fresh<N> {
-    /// Takes bytes that an entropy source has just drawn. The name makes the callers easy to find.
+    /// Wraps bytes that an entropy source has just generated. The function has a distinctive name so that its callers are easy to find.
     pub fn from_entropy(bytes: [u8; N]) -> Self {
         Fresh::drawn_by(|own| *own = bytes)
     }
@@ -29,7 +29,7 @@ impl<const N: usize> Fresh<N> {
         Fresh(Secret::filled_by(draw))
     }
 
-    /// For a nonce, a salt or an ID. For a key, use [`Secret::from_fresh`].
+    /// Returns the bytes for use as a nonce, a salt or an ID. To make a key, use [`Secret::from_fresh`] instead.
     pub fn into_bytes(self) -> [u8; N] {
         *self.0.expose()
     }
@@ -43,8 +43,8 @@ impl<const N: usize> Secret<N> {
 
 /// A private stream of random bytes for one decision, generated from one seed (ChaCha20, RFC 8439 §2.3).
 ///
-/// `decide` gets it as an argument and so stays a pure function. The generator's buffer still holds bytes that were drawn from
-/// it, keys among them. Therefore it stays at one place on the heap, and is wiped when dropped.
+/// `decide` gets the generator as an argument, and so stays a pure function. The generator's buffer keeps bytes that it has already
+/// returned, which may be keys. So the generator stays at a fixed address on the heap, and is wiped when dropped.
 pub struct Drbg(Box<ChaCha20Rng>);
 
 impl Drbg {

@@ -8,7 +8,7 @@ use crate::time::UnixMs;
 use core::net::IpAddr;
 use std::sync::Arc;
 
-/// Limits on the context names that a node may record: the number of names, and their total length in bytes.
+/// A node may record up to this many names from an encryption context. The next constant limits their total length in bytes.
 pub const AUDITED_NAMES_MAX: usize = 8;
 pub const AUDITED_NAMES_BYTES_MAX: usize = 128;
 /// Maximum total length of the names and values of the recorded pairs.
@@ -16,7 +16,7 @@ const CONTEXT_BYTES_MAX: usize = 256;
 /// Appended to a value that was truncated.
 const CUT_MARK: &str = "…";
 const REQUEST_ID_BYTES_MAX: usize = 64;
-/// The tags in front of an IP address.
+/// The tag bytes that precede an encoded IP address and give its version.
 const ADDRESS_V4: u8 = 4;
 const ADDRESS_V6: u8 = 6;
 
@@ -111,7 +111,7 @@ impl Canonical for CallDetails {
 pub struct AuditedRequestId(Arc<str>);
 
 impl AuditedRequestId {
-    /// None for any other bytes.
+    /// Returns None unless `id` is 1 to 64 bytes of printable ASCII.
     pub fn new(id: &[u8]) -> Option<Self> {
         let is_valid = (1..=REQUEST_ID_BYTES_MAX).contains(&id.len()) && id.iter().all(|b| (b' '..=b'~').contains(b));
         std::str::from_utf8(id).ok().filter(|_| is_valid).map(|id| AuditedRequestId(id.into()))
@@ -128,7 +128,7 @@ impl From<RequestId> for AuditedRequestId {
     }
 }
 
-/// Some pairs of an encryption context, in clear and sorted by name. A caller chose the values: escape them for display.
+/// Selected pairs of an encryption context, unencrypted and sorted by name. The values come from a caller, so escape them for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditedContext(Arc<[(String, String)]>);
 

@@ -9,14 +9,14 @@ use std::collections::BTreeSet;
 /// Conditions that a record must all meet. Fields that are not set match every record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecordFilter {
-    /// Matches this time and later.
+    /// Matches records written at this time or later.
     pub since: Option<UnixMs>,
-    /// Matches earlier times only.
+    /// Matches records written before this time.
     pub until: Option<UnixMs>,
     /// Matches if the resource or the destination has one of these tags.
     pub tags: Option<BTreeSet<ResourceTag>>,
     pub caller: Option<SpiffeId>,
-    /// Empty: all operations.
+    /// Matches records of these operations. An empty list matches all operations.
     pub operations: Vec<Operation>,
     /// True to match only refused calls.
     pub refused: bool,

@@ -80,7 +80,7 @@ pub struct AuditLogHead {
     pub number: u64,
     /// Hash of the last audit record; zeroes if there is none.
     pub hash: Digest,
-    /// By the node's clock.
+    /// The time of signing, by the node's clock.
     pub time: UnixMs,
 }
 
@@ -137,7 +137,7 @@ impl Canonical for SignedHead {
     }
 }
 
-/// Encodes frames for an audit log, and keeps the position. The caller writes the bytes.
+/// Encodes frames for an audit log, and tracks the position in the log. The caller writes the encoded bytes to the file.
 #[derive(Clone, Debug)]
 pub struct AuditLogWriter {
     position: AuditLogPosition,
@@ -173,7 +173,7 @@ impl AuditLogWriter {
         signed
     }
 
-    /// The next file begins at this position.
+    /// Returns the current end of the audit log. The next file begins at this position.
     pub fn position(&self) -> &AuditLogPosition {
         &self.position
     }

@@ -32,7 +32,7 @@ pub enum AuditLogErrorKind {
     Unreadable(Malformed),
     /// A record is missing, or is there twice.
     Gap,
-    /// The record is of another node or another cluster.
+    /// The record belongs to another node or another cluster.
     Foreign,
     /// The head is not signed by this node's key.
     Forged,
@@ -64,7 +64,7 @@ impl std::error::Error for AuditLogError {}
 /// The result of reading an audit log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuditLogSummary {
-    /// The end of the audit log. None if there was not even a whole start frame.
+    /// The end of the audit log. None if the input did not contain a complete start frame.
     pub position: Option<AuditLogPosition>,
     /// Number of the first audit record. Above 1 if older files were left out.
     pub first: u64,
@@ -76,7 +76,7 @@ pub struct AuditLogSummary {
     pub heads: u64,
     /// The position at the beginning of the first file.
     pub start_position: Option<AuditLogPosition>,
-    /// Bytes of whole frames in the last file. Cut a torn file to this length before you append to it.
+    /// Total size of the complete frames in the last file. If `torn` is set, truncate the file to this length before appending to it.
     pub whole_bytes: u64,
     /// True if the last file ends inside a frame or in zeroes, as a crash may leave it.
     pub torn: bool,
@@ -177,10 +177,10 @@ impl AuditLogReader {
         Ok(())
     }
 
-    /// Ends this file and begins the next.
+    /// Ends the current file and begins the next file.
     ///
     /// # Errors
-    /// `TornInside`.
+    /// `TornInside` if the current file is incomplete.
     pub fn begin_next_file(&mut self) -> Result<(), AuditLogError> {
         if self.is_torn() || !self.file.begun {
             return Err(self.error_at_position(AuditLogErrorKind::TornInside));
@@ -211,15 +211,15 @@ impl AuditLogReader {
         AuditLogError { record: self.position.map_or(1, |position| position.next), offset: self.file.whole_bytes, kind }
     }
 
-    /// Reads one frame, and returns its length. 0 if it is not complete yet.
+    /// Reads one frame and returns its length. Returns 0 if the frame is not complete yet.
     fn read_next_frame(&mut self, bytes: &[u8], each: &mut dyn FnMut(AuditRecord)) -> Result<usize, AuditLogError> {
         let Some(frame) = self.parse_frame(bytes)? else { return Ok(0) };
         self.process_frame(&frame, each)?;
         Ok(frame.bytes)
     }
 
-    /// True if a damaged frame turns into zeroes at the beginning of a sector and only zeroes follow. A crash may leave a
-    /// file with its new length, but without all of its data.
+    /// True if a sector boundary lies inside the damaged frame and all bytes after that boundary are zero. This happens when a crash
+    /// leaves a file with its new length, but without all of its data.
     fn is_zero_filled_tail(&self, bytes: &[u8]) -> bool {
         let head = bytes.first_chunk().and_then(parse_frame_header);
         let frame = head.map_or(FRAME_HEADER_BYTES, |(_, length)| FRAME_HEADER_BYTES + length + FRAME_HASH_BYTES);
@@ -342,7 +342,7 @@ impl AuditLogReader {
     }
 }
 
-/// Verifies an audit log that is one file, given in chunks of any size. A torn end is not an error, see
+/// Verifies an audit log that consists of one file, given in chunks of any size. An incomplete last frame is not an error: see
 /// [`AuditLogSummary::torn`].
 pub fn verify_audit_log<C: AsRef<[u8]>>(
     chunks: impl IntoIterator<Item = C>,

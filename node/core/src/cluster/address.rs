@@ -16,7 +16,7 @@ const DOMAIN: &[u8] = b"claviger/v1/address\0";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AddressAnnouncement {
     pub node: NodeId,
-    /// How often the node had started on its disk when it signed.
+    /// How many times the node had started from its current disk when it signed this announcement.
     pub incarnation: u64,
     /// `host:port`.
     pub address: String,
@@ -30,14 +30,14 @@ impl AddressAnnouncement {
         AddressAnnouncement { node: member.node, incarnation, address: address.to_owned(), signature }
     }
 
-    /// True if this member signed the announcement while it ran on the disk that the member list records for it.
+    /// True if `member` signed the announcement, and did so on the disk that the member list records for it.
     pub fn is_signed_by(&self, member: &Member) -> bool {
         let bytes = signed_bytes(member, self.incarnation, &self.address);
         self.node == member.node && crypto::verify(&member.key, &bytes, &self.signature)
     }
 }
 
-/// The signature covers node and disk, so an announcement made on another disk does not verify.
+/// The signature covers the node id and the disk id, so an announcement made on another disk does not verify.
 fn signed_bytes(member: &Member, incarnation: u64, address: &str) -> Vec<u8> {
     let mut w = Writer::default();
     w.raw(DOMAIN).u64(member.node.0).raw(&member.disk.0).u64(incarnation).len_prefixed(address.as_bytes());

@@ -1,5 +1,5 @@
-//! The cluster config chain: what a sealed node knows about its cluster's keys. Each config is signed with the transaction key T
-//! of the config before it, the first one with the T that the genesis names.
+//! The cluster config chain tells a sealed node about its cluster's keys. Each config is signed with the transaction key (T) of the
+//! previous config. The first config is signed with the transaction key that the genesis names.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto::{SigningKey, sign, verify};
@@ -25,13 +25,14 @@ pub struct ClusterConfig {
     pub number: u64,
     /// SHA-256 of the signed config before this one; zeroes for the first.
     pub previous: Digest,
-    /// Number r of the root key R.
+    /// The number of the current root key (r in `docs/formats.md`).
     pub root: u32,
-    /// Incremented by seal-all. A node that applies a higher epoch refuses calls, drains and wipes its keys.
+    /// Incremented by seal-all. When a node applies a config with a higher seal epoch, it refuses new calls, drains the calls in flight,
+    /// and wipes its keys.
     pub seal_epoch: u64,
-    /// The transaction key after this config.
+    /// The transaction key that is valid from this config on.
     pub txn_key: TxnKey,
-    /// C_R, the commitment to the root key: a wrong root key is detected at once.
+    /// The commitment to the root key (C_R). A node uses it to detect a wrong root key immediately.
     pub root_commitment: Digest,
     /// SHA-256 over the key slots, in the order of their numbers.
     pub slots: Digest,
@@ -108,14 +109,15 @@ impl Canonical for ClusterConfig {
     }
 }
 
-/// A config with its signature: the value of its record.
+/// A config with its signature, as stored in the config's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedConfig {
     pub config: ClusterConfig,
     /// Made with the transaction key of the previous config. The first config uses the transaction key of the genesis.
     pub signature: Signature,
-    /// Made with the survivor's identity key, over the same bytes. Only a config that begins a generation has this signature. The
-    /// mandate is not secret, so without this signature the transaction key alone would be enough to begin a generation.
+    /// A second signature over the same bytes, made with the identity key of the surviving node that the mandate names. Only a config
+    /// that begins a generation has this signature. The mandate is not secret, so without this signature the transaction key alone
+    /// would be enough to begin a generation.
     pub survivor: Option<Signature>,
 }
 

@@ -1,4 +1,4 @@
-//! Genesis, config chain and member list: how a node verifies its cluster, config by config, from the lineage that it pinned.
+//! Verifies a cluster's genesis, config chain and member list. A node starts from the lineage that it pinned and checks each config.
 
 use crate::cluster::config::{ClusterConfig, SignedConfig};
 use crate::cluster::member_list::{Genesis, MemberList, SignedGenesis};
@@ -21,9 +21,9 @@ pub struct ConfigChain {
     member_list: Option<MemberList>,
     /// SHA-256 of the newest configs, the newest last, at most [`RECENT_CONFIGS_MAX`].
     recent_digests: VecDeque<Digest>,
-    /// Digest of the mandate that began each generation but the first.
+    /// Maps each generation to the digest of the mandate that began it. The first generation has no mandate.
     mandates: BTreeMap<u64, Digest>,
-    /// Incremented when new shares replace those that opened the cluster; 0 before init.
+    /// The epoch of the current shares. It is 0 before init, and is incremented whenever new shares replace the old ones.
     share_epoch: u32,
     /// True if a mandate in the chain is only for a restore rehearsal.
     rehearsal: bool,
@@ -50,7 +50,7 @@ impl ConfigChain {
         ConfigChain::from_genesis(signed_genesis, signed_config).filter(|_| whole)
     }
 
-    /// Begins a chain with its first config, under a countersigned genesis.
+    /// Begins a chain from a countersigned genesis and the first config.
     pub fn from_genesis(signed_genesis: SignedGenesis, signed_config: SignedConfig) -> Option<ConfigChain> {
         let genesis = &signed_genesis.genesis;
         let config = &signed_config.config;
@@ -81,8 +81,8 @@ impl ConfigChain {
         })
     }
 
-    /// Verifies the stored configs from the genesis on, and the member list that the newest one names. The error says what is
-    /// wrong.
+    /// Verifies all stored configs, starting at the genesis. Also verifies that the newest config names the given member list. The
+    /// error says what is wrong.
     pub fn verify_from_genesis(
         signed_genesis: SignedGenesis,
         configs: Vec<SignedConfig>,
@@ -100,9 +100,9 @@ impl ConfigChain {
         configs.into_iter().try_fold(self.clone(), |chain, signed_config| chain.with_next_config(signed_config))
     }
 
-    /// Sets the member list that the newest config names. If that config begins a generation, the list may contain only
-    /// the members that its mandate names. For earlier configs this cannot be checked without their member lists, but
-    /// no state machine accepts a config that breaks the rule.
+    /// Sets the member list that the newest config names. If that config begins a generation, the list may contain only the members
+    /// that the config's mandate names. This rule is not checked for earlier configs, because their member lists are not available.
+    /// The state machine never accepts a config that breaks the rule.
     pub fn with_member_list(self, member_list: MemberList) -> Option<ConfigChain> {
         let config = &self.head.as_ref()?.config;
         let named = config.member_list == crypto::sha256(&[&member_list.to_bytes()]);
@@ -115,18 +115,18 @@ impl ConfigChain {
         self.head.as_ref().map_or(0, |head| head.config.number + 1)
     }
 
-    /// Decides between two chains of the same cluster: the higher rank wins. A later generation ranks higher. Within a generation,
-    /// the longer chain ranks higher. A rehearsal ranks below the cluster that it copies.
+    /// Returns the rank used to choose between two chains of the same cluster: the higher rank wins. A later generation ranks higher.
+    /// Within a generation, the longer chain ranks higher. The chain of a restore rehearsal ranks below the real cluster's chain.
     pub fn precedence_rank(&self) -> (u64, u64) {
         (if self.rehearsal { 0 } else { self.generation() }, self.config_count())
     }
 
-    /// True if the chain belongs to a restore rehearsal. Other nodes must not take it for the state of the cluster.
+    /// True if the chain belongs to a restore rehearsal. Other nodes must not treat such a chain as the real state of the cluster.
     pub fn is_rehearsal(&self) -> bool {
         self.rehearsal
     }
 
-    /// 0 before init.
+    /// Returns the current generation, or 0 before init.
     pub fn generation(&self) -> u64 {
         self.head.as_ref().map_or(0, |head| head.config.generation)
     }
@@ -155,7 +155,7 @@ impl ConfigChain {
         !deletes && (!ConfigChain::is_written_by(txn) || self.with_txn(txn).is_some())
     }
 
-    /// False if [`ConfigChain::with_txn`] would only copy the chain.
+    /// True if the transaction writes to a table of the chain. If it does not, [`ConfigChain::with_txn`] would return an unchanged copy.
     pub fn is_written_by(txn: &Txn) -> bool {
         txn.puts.iter().any(|put| CHAIN_TABLES.contains(&put.key.table))
     }
@@ -245,7 +245,8 @@ impl ConfigChain {
         Some(chain)
     }
 
-    /// The generation that the next config must have: the current one, or the next one if it carries a valid mandate.
+    /// Returns the generation that the config `next` must have. Without a mandate, this is the current generation. With a valid mandate,
+    /// it is the following generation. Returns None if the mandate is invalid.
     fn generation_required_of_next_config(&self, next: &ClusterConfig) -> Option<u64> {
         let before = &self.head.as_ref()?.config;
         match &next.mandate {
@@ -288,7 +289,7 @@ impl ConfigChain {
         self.signed_genesis.as_ref().map(|f| compute_lineage(&f.genesis))
     }
 
-    /// Cluster time starts here.
+    /// Returns the time at which the cluster was initialized. Cluster time starts at this value.
     pub fn initialized_at(&self) -> UnixMs {
         self.signed_genesis.as_ref().map_or(UnixMs(0), |f| f.genesis.initialized_at)
     }
@@ -299,7 +300,7 @@ pub fn compute_lineage(genesis: &Genesis) -> Lineage {
     Lineage(crypto::sha256(&[&genesis.signed_bytes()]).0)
 }
 
-/// Five groups of five digits, for people who compare a lineage by voice.
+/// Formats a lineage as five groups of five digits, so that people can compare it by reading it aloud.
 pub fn spoken_fingerprint(lineage: &Lineage) -> String {
     let digest = crypto::sha256(&[ALOUD_DOMAIN, &lineage.0]);
     let group = |four: &[u8]| four.iter().fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte)) % 100_000;
@@ -309,7 +310,7 @@ pub fn spoken_fingerprint(lineage: &Lineage) -> String {
 
 const ALOUD_DOMAIN: &[u8] = b"claviger/v1/aloud\0";
 
-/// True if exactly the members of the first member list have signed, in its order.
+/// True if the signers are exactly the members of the first member list, in the same order as in that list.
 fn is_countersigned_by_all_members(signed_genesis: &SignedGenesis) -> bool {
     let members = &signed_genesis.genesis.member_list.members;
     let countersignatures = &signed_genesis.countersignatures;
@@ -321,7 +322,7 @@ fn is_countersigned_by_all_members(signed_genesis: &SignedGenesis) -> bool {
         })
 }
 
-/// A config that begins a generation must have the survivor's signature. Any other must have none.
+/// A config that begins a generation must have the survivor's signature. Every other config must not have a survivor's signature.
 fn has_valid_survivor_signature(signed_config: &SignedConfig) -> bool {
     let signed_by = |key| {
         signed_config
@@ -342,8 +343,9 @@ fn find_put_value<'a>(txn: &'a Txn, key: &RecordKey) -> Option<&'a [u8]> {
 const BROKEN: &str = "the config chain is broken";
 /// Tables that only a new config may change.
 const CHAIN_TABLES: [Table; 3] = [Table::ClusterConfig, Table::Genesis, Table::MemberList];
-/// How many configs back the config in a mandate may be. A survivor's log may hold configs that it had not yet applied when the
-/// mandate was requested. There are fewer of those than this limit, because each config needs a majority.
+/// A mandate must name one of the newest configs, and this is how many of them qualify. It may name an older config because the
+/// survivor's log can hold configs that were not yet applied when the mandate was requested. There are fewer such configs than this
+/// limit, because each config needs a majority.
 pub const RECENT_CONFIGS_MAX: usize = 64;
 /// The generation of a new cluster. Recover, restore and promotion increment it.
 const FIRST_GENERATION: u64 = 1;

@@ -1,4 +1,4 @@
-//! How people name a cluster.
+//! Parses the lineage that a user types to identify a cluster.
 
 use crate::cluster::config_chain::spoken_fingerprint;
 use crate::name::Lineage;
@@ -22,7 +22,7 @@ impl FromStr for LineageArg {
 }
 
 impl LineageArg {
-    /// True if `lineage` is this cluster.
+    /// True if the typed value identifies `lineage`.
     pub fn matches(&self, lineage: &Lineage) -> bool {
         self.0 == lineage.to_string() || self.0 == spoken_fingerprint(lineage).replace(' ', "")
     }

@@ -32,11 +32,11 @@ pub enum MemberRole {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Never used twice.
+    /// The node's number. A number is never reused for another node.
     pub node: NodeId,
     /// Its Ed25519 identity key, for TLS and for domain-separated signatures.
     pub key: VerifyingKey,
-    /// The disk that it was enrolled with. A wiped disk has another id.
+    /// The id of the disk that the node was enrolled with. A disk gets a new id when it is wiped.
     pub disk: DiskId,
     pub role: MemberRole,
 }
@@ -68,12 +68,12 @@ impl Canonical for Member {
 /// The nodes of a cluster, as of one epoch. The list with the higher epoch wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberList {
-    /// From 1, incremented by every change.
+    /// Starts at 1, and is incremented by every change of the list.
     pub epoch: u64,
-    /// In the order of their numbers, each once. Former members stay in the list as retired, so that no number, key or disk is
-    /// used again.
+    /// The members, sorted by node number, without duplicates. Former members stay in the list as retired, so that no number, key or
+    /// disk is used again.
     pub members: Vec<Member>,
-    /// The intended voters before the last change; empty in the first epoch. Raft may still have to replace them.
+    /// The intended voters before the last change. Raft may still be using them as its voters. Empty in the first epoch.
     pub previous_voters: BTreeSet<NodeId>,
 }
 
@@ -83,7 +83,7 @@ impl MemberList {
         MemberList { epoch: 1, members, previous_voters: BTreeSet::new() }
     }
 
-    /// Also finds retired members.
+    /// Returns the member with this node number, even if it is retired.
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.members.iter().find(|m| m.node == node)
     }
@@ -101,7 +101,7 @@ impl MemberList {
         self.member(node).is_some_and(|member| member.disk.is_witness())
     }
 
-    /// True if at least one voter can be unsealed, which a witness cannot.
+    /// True if at least one voter is not a witness. This matters because a witness can never be unsealed.
     pub fn has_voter_besides_witnesses(&self) -> bool {
         self.voters().into_iter().any(|voter| !self.is_witness(voter))
     }
@@ -111,13 +111,13 @@ impl MemberList {
         self.nodes_with_role(|role| role != MemberRole::Retired)
     }
 
-    /// True if Raft may have these voters while this list is the newest: its own voters, or the previous ones.
+    /// True if `voters` equals this list's voters or its previous voters. Raft may use either set while this list is the newest.
     pub fn is_current_or_previous_voter_set(&self, voters: &BTreeSet<NodeId>) -> bool {
         *voters == self.voters() || (!self.previous_voters.is_empty() && *voters == self.previous_voters)
     }
 
     /// True if `next` may follow this list: all members stay and keep their keys and disks, no retired member returns, no key or
-    /// disk occurs twice, and at least one voter is not a witness. A witness stays a witness, because its disk id carries the mark.
+    /// disk occurs twice, and at least one voter is not a witness. A witness stays a witness, because its disk id marks it as one.
     pub fn is_valid_successor(&self, next: &MemberList) -> bool {
         let stays = |old: &Member| {
             next.member(old.node).is_some_and(|new| {
@@ -142,7 +142,7 @@ impl MemberList {
     }
 
     /// Prepares this list to follow `old`. If no node gains or loses a vote, the list keeps the previous voters of `old`, because
-    /// Raft may still be replacing them. This lets a node join while a new voter has not caught up, and perhaps never will.
+    /// Raft may still be replacing them. So a node can join even while Raft waits for a new voter that may never catch up.
     pub fn carry_over_previous_voters(self, old: &MemberList) -> MemberList {
         let previous_voters =
             if self.can_keep_previous_voters_of(old) { old.previous_voters.clone() } else { self.previous_voters };
@@ -250,11 +250,11 @@ impl Canonical for CustodianKeys {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShareHolder {
     pub keys: CustodianKeys,
-    /// x of the share, 1..=n.
+    /// The share's index (its x coordinate), from 1 to the number of shares.
     pub index: u8,
-    /// d_i: differs for every share and every index.
+    /// The share's digest (d_i). It differs for every share and every index.
     pub digest: Digest,
-    /// pk_i: a signature under it proves possession of the share.
+    /// The share's public proof key (pk_i). A signature that this key verifies proves possession of the share.
     pub proof_key: VerifyingKey,
 }
 
@@ -273,16 +273,16 @@ impl Canonical for ShareHolder {
     }
 }
 
-/// The holders of the shares of one epoch: the value of the custodians record.
+/// The holders of the shares of one epoch, as stored in the custodians record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Custodians {
     /// The region whose unsealing secret is shared.
     pub region: Segment,
-    /// From 1, incremented by refresh and rekey.
+    /// The share epoch. It starts at 1, and is incremented by every refresh and rekey.
     pub epoch: u32,
-    /// How many shares open the cluster, 2..=n.
+    /// How many shares are needed to open the cluster: from 2 to the number of holders.
     pub threshold: u8,
-    /// In the order of their indices, 1..=n.
+    /// The holders, sorted by share index. The indices start at 1 and have no gaps.
     pub holders: Vec<ShareHolder>,
 }
 
@@ -309,8 +309,8 @@ impl Canonical for Custodians {
     }
 }
 
-/// The lineage is the hash of this content. It never contains a root commitment, a share's digest or a config's hash, because it
-/// is signed before those exist.
+/// The founding data of a cluster. Its hash is the cluster's lineage. The genesis is signed before the root commitment, the share
+/// digests and the config hashes exist, so it never contains any of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Genesis {
     /// The cluster's name.
@@ -367,11 +367,11 @@ impl Canonical for Genesis {
     }
 }
 
-/// A node's signature under the genesis.
+/// A node's signature on the genesis.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Countersignature {
     pub node: NodeId,
-    /// Ed25519 by its identity key over [`Genesis::signed_bytes`].
+    /// An Ed25519 signature over [`Genesis::signed_bytes`], made with the node's identity key.
     pub signature: Signature,
 }
 
@@ -384,7 +384,7 @@ impl Canonical for Countersignature {
     }
 }
 
-/// The genesis with the signatures of all initial members: the value of the genesis record.
+/// The genesis with the signatures of all initial members, as stored in the genesis record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedGenesis {
     pub genesis: Genesis,

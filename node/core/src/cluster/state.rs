@@ -9,14 +9,14 @@ use crate::record::{Collection, RecordKey, Version};
 use crate::time::UnixMs;
 use crate::txn::{Checkpoint, TxnOutcome};
 
-/// The key of the [`StateSummary`], in the table that the state machine keeps besides the records.
+/// The key under which the [`StateSummary`] is stored. It is in the state machine's own table, which is separate from the records.
 pub const STATE_KEY: &[u8] = b"a";
 const COLLECTION: u8 = b'c';
 const OUTCOME: u8 = b'o';
 const TOMBSTONE: u8 = b't';
 const FORMAT: u16 = 1;
 
-/// How much a replica has applied, as part of the state.
+/// How far a replica has applied the log. These values are themselves part of the replicated state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppliedState {
     /// Transactions accepted in this lineage.
@@ -61,12 +61,12 @@ pub enum MachineEntry {
     /// A deleted record: its key, the version that deleted it, and the `txn_count` of the deletion.
     Tombstone(RecordKey, Version, u64),
     State(StateSummary),
-    /// Not part of the state: the position in Raft's log, or data about this replica.
+    /// An entry that is not part of the replicated state, such as the position in Raft's log or data about this replica.
     NotInState,
 }
 
 impl MachineEntry {
-    /// Reads a pair by its key.
+    /// Parses a key-value pair. The key determines the kind of entry.
     ///
     /// # Errors
     /// If the pair does not have the right format.
@@ -89,7 +89,7 @@ impl MachineEntry {
         Ok(entry)
     }
 
-    /// What the pair adds to the hashes, if anything.
+    /// Returns the element that this entry adds to the state hashes, or None if it is not hashed.
     pub fn hash_element(&self) -> Option<HashElement<'_>> {
         match self {
             MachineEntry::Collection(collection, version) => {
@@ -140,7 +140,7 @@ pub fn split_version_and_value(stored: &[u8]) -> Result<(Version, &[u8]), Malfor
 
 /// One element of the state hashes.
 pub enum HashElement<'a> {
-    /// A record, by the SHA-256 of its value.
+    /// A record, represented by the SHA-256 of its value.
     Record {
         key: &'a RecordKey,
         version: Version,
@@ -197,7 +197,7 @@ impl HashElement<'_> {
     }
 }
 
-/// The two state hashes, before they are finished: see [`StateSummary`].
+/// The two running state hashes. [`StateSummary`] holds their final digests.
 #[derive(Clone, Default)]
 pub struct StateHashes {
     shared: LtHash,
@@ -209,7 +209,7 @@ impl StateHashes {
         self.shared_or_local_hash_for(&element).add(&element.to_bytes());
     }
 
-    /// Adds a record of a table that only a later release knows. Such tables are never regional.
+    /// Adds a record from a table that only a later release knows. It goes into the shared hash, because such tables are never regional.
     pub fn add_unknown_record(&mut self, key: &[u8], version: Version, digest: &Digest) {
         self.shared.add(&[&[1], key, &version.to_be_bytes(), &digest.0].concat());
     }
@@ -242,7 +242,7 @@ impl StateHashes {
         self.local.flush();
     }
 
-    /// The checkpoint at log index `index`. Its `local` includes `txn_count` and `time`.
+    /// Returns the checkpoint at log index `index`. The checkpoint's `local` hash also covers `txn_count` and `time`.
     pub fn checkpoint(&self, index: u64, applied: &AppliedState) -> Checkpoint {
         let txn_count = applied.txn_count.to_be_bytes();
         let time = applied.time.0.to_be_bytes();

@@ -49,7 +49,7 @@ pub struct JoinTicket {
     pub cluster: Segment,
     /// The region's name.
     pub region: Segment,
-    /// The cluster that the node joins. The hash of its genesis must be this.
+    /// Identifies the cluster that the node joins. The hash of that cluster's genesis must equal this value.
     pub lineage: Lineage,
     /// The number that the node will have.
     pub node: NodeId,
@@ -69,12 +69,13 @@ impl JoinTicket {
         digest_of_ticket_secret(&self.secret)
     }
 
-    /// The secret. Show it only to a verified member.
+    /// Returns the ticket's secret. Send it only to a node that has been verified as a member of the cluster.
     pub fn secret_bytes(&self) -> Vec<u8> {
         self.secret.expose().to_vec()
     }
 
-    /// The text form: a prefix, then hexadecimal of the canonical bytes and of the first eight bytes of their SHA-256.
+    /// Returns the ticket as text: a prefix, then the hex-encoded canonical bytes, then the hex-encoded first eight bytes of
+    /// their SHA-256.
     pub fn to_text(&self) -> String {
         let bytes = self.to_bytes();
         let sum = sha256_of_secret(&[&bytes]);
@@ -152,7 +153,7 @@ pub fn digest_of_ticket_secret(secret: &Secret32) -> Digest {
     sha256_of_secret(&[SECRET_DOMAIN, secret.expose()])
 }
 
-/// A ticket that is not used yet: the value of its record.
+/// The stored record of a ticket that has not been used yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TicketRecord {
     /// The node number that the ticket is for.
@@ -163,7 +164,7 @@ pub struct TicketRecord {
     pub issued_by: Identity,
     /// The certificate key that the request was made with.
     pub key_hash: KeyHash,
-    /// Only a witness can join with the ticket.
+    /// If true, only a witness can join with the ticket.
     pub is_for_witness: bool,
 }
 

@@ -1,5 +1,5 @@
-//! The durable watermark: a node records, in a small file beside its tables, how far its log and its vote were durable. If the
-//! tables hold less, they were damaged or restored from an older copy; a crash does not cause that.
+//! The durable watermark. A node records its last durable log position and vote in a small file next to its tables. If the tables
+//! are behind the watermark, they were damaged or restored from an older copy. A crash cannot leave the tables behind the watermark.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto;
@@ -11,7 +11,7 @@ pub const WATERMARK_BYTES: usize = 108;
 const FORMAT: u16 = 1;
 const DOMAIN: &[u8] = b"claviger/v1/mark\0";
 
-/// The vote of a node, or the leader that it follows. The greater term wins, then the greater node.
+/// The vote of a node, or the leader that it follows. Ballots are ordered by term first, and then by node number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ballot {
     pub term: u64,
@@ -31,7 +31,7 @@ pub struct WatermarkPosition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DurableWatermark {
     pub disk: DiskId,
-    /// How often the node had started on that disk; 0 until the first start is complete.
+    /// How many times the node has started from this disk. It is 0 until the first start is complete.
     pub incarnation: u64,
     /// Incremented by each watermark.
     pub number: u64,

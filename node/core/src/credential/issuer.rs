@@ -12,13 +12,13 @@ use crate::spiffe::SpiffeId;
 pub const ISSUERS_MAX: usize = 32;
 pub const ISSUER_KEYS_MAX: usize = 64;
 const ISSUER_KEYS_MAX_AT_LEVEL_7: usize = 16;
-/// All issuers share one record, which also needs room for its encryption.
+/// Maximum encoded size of all issuers. They are stored in one record, which must also have room for the encryption overhead.
 const ISSUERS_BYTES_MAX: usize = RECORD_BYTES_MAX - 1_024;
 pub const AUDIENCES_MAX: usize = 8;
-/// A pod's default token is valid for a year, but the kubelet replaces the token after 24 hours at the latest.
+/// The default maximum age of a JWT. A Kubernetes pod's default token is valid for a year, but the kubelet replaces it within 24 hours.
 pub const JWT_AGE_MS_DEFAULT: u64 = 25 * 3_600_000;
 const KEY_ID_BYTES_MAX: usize = 256;
-/// The modulus of an RSA key of 8,192 bits.
+/// Maximum length of a public key, in bytes. It fits the modulus of an 8,192-bit RSA key.
 const PUBLIC_BYTES_MAX: usize = 1_024;
 const EXPONENT_BYTES_MAX: usize = 4;
 
@@ -36,9 +36,9 @@ pub struct IssuerKey {
     /// Its `kid`.
     pub id: String,
     pub key_type: IssuerKeyType,
-    /// Its `alg`. Empty: every algorithm that its type allows.
+    /// The key's `alg`. If it is empty, the key may be used with every algorithm that its key type allows.
     pub algorithm: String,
-    /// The modulus, the uncompressed point, or the 32 bytes of Ed25519.
+    /// The public key: the modulus for RSA, the uncompressed point for ECDSA, or 32 bytes for Ed25519.
     pub public: Vec<u8>,
     /// Empty except for RSA.
     pub exponent: Vec<u8>,
@@ -86,7 +86,7 @@ pub struct Issuer {
     pub iss: String,
     pub audiences: Vec<String>,
     pub subject_claim: String,
-    /// A JWT is refused this long after its `iat`.
+    /// The maximum age of a JWT, measured from its `iat` claim. Older JWTs are refused.
     pub age_ms_max: u64,
     /// The identity that may replace the keys. If None, the keys are pinned.
     pub refresher: Option<SpiffeId>,
@@ -95,7 +95,8 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    /// Returns the maximum number of keys per issuer that all members can read at this level.
+    /// Returns the maximum number of keys per issuer. The limit depends on the feature level, because all members must be able to read
+    /// the record.
     pub fn keys_max(level: FeatureLevel) -> usize {
         if level >= FeatureLevel::NESTED_CLAIMS { ISSUER_KEYS_MAX } else { ISSUER_KEYS_MAX_AT_LEVEL_7 }
     }
@@ -173,7 +174,7 @@ impl Issuers {
         self.0.iter().find(|issuer| issuer.name == *name)
     }
 
-    /// The key that a JWT names. At most one issuer has it.
+    /// Finds the issuer and key for a JWT's `iss` and `kid`. No more than one issuer can match.
     pub fn find_key(&self, iss: &str, key_id: &str) -> Option<(&Issuer, &IssuerKey)> {
         let mut issuers = self.0.iter().filter(|issuer| issuer.iss.is_empty() || issuer.iss == iss);
         issuers.find_map(|issuer| Some((issuer, issuer.find_key(key_id)?)))

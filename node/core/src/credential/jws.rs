@@ -1,5 +1,5 @@
-//! Verifies the signatures of JWTs (RFC 7518 §3, RFC 8037). The stored key limits the algorithm, so a token can choose neither
-//! `none` nor an HMAC.
+//! Verifies the signatures of JWTs (RFC 7518 §3, RFC 8037). The stored key determines which algorithms are allowed, so a token
+//! cannot select `none` or an HMAC algorithm.
 
 use crate::credential::{IssuerKey, IssuerKeyType};
 use aws_lc_rs::signature::{self as lc, ParsedPublicKey, RsaParameters, RsaPublicKeyComponents, VerificationAlgorithm};
@@ -46,7 +46,7 @@ pub fn is_usable_key(key: &IssuerKey) -> bool {
     }
 }
 
-/// `algorithm` is the `alg` of the token's header.
+/// True if `signature` is a valid signature of `message` for `key`. `algorithm` is the `alg` value from the token's header.
 pub fn verify(key: &IssuerKey, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
     if !key.algorithm.is_empty() && key.algorithm != algorithm {
         return false;

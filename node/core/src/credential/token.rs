@@ -28,7 +28,7 @@ pub struct SigV4Request<'a> {
     pub signature: &'a [u8],
 }
 
-/// A token that Claviger made, split into its parts. Not verified.
+/// A token in Claviger's own format, split into its parts. The token has not been verified yet.
 #[derive(Clone, Copy)]
 pub enum OwnToken<'a> {
     /// `claviger_ID_SECRET`.
@@ -48,7 +48,7 @@ impl<'a> OwnToken<'a> {
     }
 }
 
-/// 40 characters of base32.
+/// The secret of a credential, as 40 characters of base32.
 pub struct CredentialSecret(pub(super) Secret<SECRET_CHARS>);
 
 impl CredentialSecret {

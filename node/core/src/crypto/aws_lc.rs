@@ -1,4 +1,4 @@
-//! The algorithms on aws-lc-rs, for callers' data, records and transactions.
+//! Implements the algorithms with aws-lc-rs. This implementation is used for callers' data, records and transactions.
 
 use super::{Algorithms, TAG_BYTES, signing::is_canonical_and_not_small_order};
 use crate::secret::{Secret32, SecretBytes, StackUse, with_wiped_stack};
@@ -44,7 +44,7 @@ impl AeadKey {
         tag.as_ref().try_into().expect("a GCM tag has 16 bytes")
     }
 
-    /// None if the tag does not verify.
+    /// Decrypts `sealed`. Returns None if the tag does not verify.
     pub fn open(&self, nonce: &[u8; 12], aad: &[u8], sealed: &[u8]) -> Option<SecretBytes> {
         let (ciphertext, tag) = sealed.split_last_chunk::<TAG_BYTES>()?;
         let mut plaintext = vec![0; ciphertext.len()];
@@ -55,7 +55,7 @@ impl AeadKey {
     }
 }
 
-/// The key pair of a seed. Keep it to sign more than once.
+/// Derives the key pair from a seed. Keep the result if you sign more than once.
 pub(super) fn ed25519_key_pair(seed: &[u8; 32]) -> Ed25519KeyPair {
     with_wiped_stack(StackUse::Medium, || Ed25519KeyPair::from_seed_unchecked(seed))
         .expect("an Ed25519 seed is any 32 bytes")

@@ -1,4 +1,5 @@
-//! Keys in an HSM: the reference to one, what the device is asked to sign, and the check of its answer.
+//! Keys that stay in an HSM. This module defines the stored reference to such a key, builds signing requests for the HSM, and checks
+//! the signatures that the HSM returns.
 
 use super::kdf::{self, KdfContext, label};
 use super::key_encoding::{check_exponent_and_count_modulus_bits, encode_subject_public_key_info, to_der};
@@ -32,16 +33,16 @@ const NOT_FOR_HSM: InternalError =
 pub struct HsmKey {
     /// The object's `CKA_ID`.
     pub id: Vec<u8>,
-    /// A SubjectPublicKeyInfo in DER. An encryption key has its [check value](compute_check_value) instead.
+    /// A SubjectPublicKeyInfo in DER. For an encryption key, this field holds the key's [check value](compute_check_value) instead.
     pub public_key: Vec<u8>,
     pub export: HsmExport,
 }
 
-/// How a key may leave its HSM. Each number is also the format number of the stored reference.
+/// How a key may leave its HSM. Each variant's value is also the format number of the stored key reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HsmExport {
     Never = 1,
-    /// The key may leave only wrapped under another key of the device. Some devices can back up only such keys.
+    /// The key may leave the HSM only when wrapped with another key of that HSM. Some HSMs can back up only keys that allow this.
     UnderWrap = 2,
 }
 
@@ -80,7 +81,8 @@ pub fn hsm_label(material: &MaterialId) -> String {
     format!("claviger-{material}")
 }
 
-/// Identifies the secret of an encryption key, and reveals nothing about it. `hmac` computes HMAC-SHA256 with that secret.
+/// Returns a value that identifies the secret of an encryption key without revealing anything about the secret. `hmac` must compute
+/// HMAC-SHA256 with that secret.
 pub fn compute_check_value<E>(hmac: &impl Fn(&[u8]) -> Result<Secret32, E>) -> Result<Vec<u8>, E> {
     let mut check_value = vec![0; CHECK_VALUE_BYTES];
     kdf::derive_with_hmac(hmac, label::HSM_CHECK, KdfContext::new().as_slice(), &mut check_value)?;
@@ -92,9 +94,9 @@ pub fn compute_check_value<E>(hmac: &impl Fn(&[u8]) -> Result<Secret32, E>) -> R
 pub enum HsmKeyType {
     Ec(Curve),
     Ed25519,
-    /// With the length of the modulus, in bits.
+    /// An RSA key. The value is the length of the modulus, in bits.
     Rsa(usize),
-    /// The secret of an AES key. It is used only to derive the keys that encrypt.
+    /// The HMAC secret behind an AES key. The secret never encrypts directly: it is used only to derive the encryption keys.
     Hmac,
 }
 
@@ -158,7 +160,7 @@ impl HsmKeyType {
         }
     }
 
-    /// True if `der` is a SubjectPublicKeyInfo of this type, encoded as [`HsmKeyType::encode_public_key`] would.
+    /// True if `der` is a SubjectPublicKeyInfo of this key type, in the same encoding that [`HsmKeyType::encode_public_key`] produces.
     pub fn is_type_of(self, der: &[u8]) -> bool {
         let encode_again = || {
             let key = SubjectPublicKeyInfoRef::from_der(der).ok()?.subject_public_key.raw_bytes();
@@ -183,7 +185,8 @@ fn curve_identifier(curve: Curve) -> ObjectIdentifier {
     })
 }
 
-/// Strips the octet string header, if there is one. A bare point can look like an octet string, so the length tells them apart.
+/// Strips the DER octet string header from a point, if there is one. A bare point can begin with the same bytes as an octet string,
+/// so the length decides which of the two it is.
 fn unwrap_point(attribute: &[u8], point_bytes: usize) -> Option<&[u8]> {
     if attribute.len() == point_bytes {
         return Some(attribute);
@@ -193,7 +196,7 @@ fn unwrap_point(attribute: &[u8], point_bytes: usize) -> Option<&[u8]> {
     (point.len() == point_bytes).then_some(point)
 }
 
-/// The PKCS #11 mechanisms that we use. None of them hashes, except for EdDSA.
+/// The PKCS #11 signing mechanisms that we use. Only EdDSA hashes its input; the other mechanisms sign a digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HsmMechanism {
     Ecdsa,
@@ -213,7 +216,7 @@ pub struct HsmSignRequest {
     pub mechanism_input: Vec<u8>,
 }
 
-/// A signature that the version's public key verifies. ECDSA signatures are in DER.
+/// A signature that has been verified with the key version's public key. ECDSA signatures are in DER.
 pub struct VerifiedSignature(Vec<u8>);
 
 impl VerifiedSignature {
@@ -223,7 +226,7 @@ impl VerifiedSignature {
 }
 
 impl HsmSignRequest {
-    /// Refuses the same inputs as a key in software does.
+    /// Builds a signing request. Refuses the same inputs that signing with a software key refuses.
     pub fn new(
         key: HsmKey,
         algorithm: Algorithm,
@@ -270,7 +273,7 @@ impl HsmSignRequest {
     }
 }
 
-/// RFC 8017 §9.2, note 1.
+/// Encodes the DigestInfo for a PKCS #1 v1.5 signature (RFC 8017 §9.2, note 1).
 fn encode_digest_info(hash: HashAlgorithm, digest: &[u8]) -> Vec<u8> {
     let (oid_suffix, length) = match hash {
         HashAlgorithm::Sha256 => (1, 32),

@@ -9,7 +9,7 @@ use pkcs8::SubjectPublicKeyInfoRef;
 use pkcs8::der::Decode;
 use pkcs8::der::asn1::UintRef;
 
-/// A SubjectPublicKeyInfo as a JSON Web Key (RFC 7518 §6, RFC 8037 §2). None for algorithms that have no such form.
+/// Converts a SubjectPublicKeyInfo to a JSON Web Key (RFC 7518 §6, RFC 8037 §2). Returns None if the algorithm has no JWK form.
 pub fn to_jwk(name: &KeyName, version: u32, algorithm: Algorithm, der: &[u8]) -> Option<String> {
     let raw = SubjectPublicKeyInfoRef::from_der(der).ok()?.subject_public_key.raw_bytes();
     let text = |bytes: &[u8]| BASE64URL_NOPAD.encode(bytes);
@@ -40,7 +40,7 @@ pub fn to_jwk(name: &KeyName, version: u32, algorithm: Algorithm, der: &[u8]) ->
         members.push(("use", "sig".into()));
     }
 
-    // Neither names of keys nor Base64 hold a character that JSON must escape.
+    // No escaping is needed: key names and Base64 contain no characters that JSON must escape.
     let members: Vec<String> = members.iter().map(|(name, value)| format!("\"{name}\":\"{value}\"")).collect();
     Some(format!("{{{}}}", members.join(",")))
 }
@@ -60,7 +60,7 @@ fn jws_algorithm_name(family: Family) -> Option<&'static str> {
     })
 }
 
-/// The length of r and of s, in bytes. None unless the algorithm is ECDSA.
+/// Returns the length in bytes of each signature value (r and s), or None if the algorithm is not ECDSA.
 fn ecdsa_scalar_length(algorithm: Algorithm) -> Option<usize> {
     match algorithm.family() {
         Family::Ecdsa(curve) => Some(curve.scalar_bytes()),

@@ -1,8 +1,10 @@
-//! Key derivation and single-use encryption: the two constructions that every format is made of.
+//! Key derivation (KDF) and single-use encryption (SU). Every format is built from these two constructions.
 //!
-//! `KDF(K, label, ctx, n)` = HKDF-Expand-SHA256(K, label 00 ctx u32(8n)). `SU(K, label; ctx)` is the single-use AEAD: a fresh
-//! 32-byte salt, key = KDF(K, label, ctx salt, 32), AES-256-GCM under a nonce of zeroes with AAD = ctx salt. A key that is used
-//! once needs no nonce. A key repeats only if two random 32-byte salts are equal.
+//! `KDF(K, label, ctx, n)` = HKDF-Expand-SHA256(K, label 00 ctx u32(8n)).
+//!
+//! `SU(K, label; ctx)` is the single-use AEAD. It generates a fresh 32-byte salt and derives key = KDF(K, label, ctx salt, 32). It
+//! then encrypts with AES-256-GCM, an all-zero nonce, and AAD = ctx salt. The fixed nonce is safe because each derived key is used
+//! only once. A key repeats only if two random 32-byte salts are equal.
 
 use crate::crypto::{Algorithms, CUSTODY, DEFAULT, NONCE_BYTES, TAG_BYTES, hkdf_expand};
 use crate::drbg::Fresh;
@@ -11,7 +13,7 @@ use zeroize::Zeroizing;
 
 /// Every label that separates one use of a key from another. `docs/formats.md` lists each with its test vector.
 pub mod label {
-    /// ASCII without zero bytes, so that the 00 byte behind a label ends it.
+    /// A label is ASCII text without zero bytes, so the 00 byte that follows it marks its end unambiguously.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Label(pub(crate) &'static str);
 
@@ -21,39 +23,39 @@ pub mod label {
         }
     }
 
-    /// Derives L of a custodian slot from U.
+    /// Label for deriving the key-encryption key (L) of a custodian slot from the unsealing secret (U).
     pub const LOCKER: Label = Label("claviger/v1/locker");
-    /// Seals the secret half of a slot's KEM pair under L.
+    /// Label for sealing a slot's private KEM key with the slot's key-encryption key (L).
     pub const SLOT_LOCK: Label = Label("claviger/v1/slot-lock");
-    /// Seals R to the public half of a slot.
+    /// Label for sealing the root key to a slot's public key.
     pub const SLOT_ROOT: Label = Label("claviger/v1/slot-root");
-    /// Derives C_R, the root commitment.
+    /// Label for deriving the commitment to the root key (C_R).
     pub const ROOT_COMMIT: Label = Label("claviger/v1/root-commit");
-    /// Derives the key that seals the keyring from R.
+    /// Label for deriving the keyring's encryption key from the root key.
     pub const KEYRING_KEY: Label = Label("claviger/v1/keyring-key");
-    /// Seals the keyring record.
+    /// Label for sealing the keyring record.
     pub const KEYRING: Label = Label("claviger/v1/keyring");
-    /// Seals a record of a sealed table under `B[t]`.
+    /// Label for sealing a record of a sealed table with a barrier key (`B[t]`).
     pub const RECORD: Label = Label("claviger/v1/record");
-    /// Seals a bucket key under `E[j]`.
+    /// Label for sealing a bucket key with an epoch key (`E[j]`).
     pub const BUCKET: Label = Label("claviger/v1/bucket");
-    /// Seals key material under `G[b]`.
+    /// Label for sealing key material with a bucket key (`G[b]`).
     pub const MATERIAL: Label = Label("claviger/v1/material");
-    /// Derives a message's key and commitment from key material.
+    /// Label for deriving a message's key and commitment from key material.
     pub const MESSAGE: Label = Label("claviger/v1/message");
     /// Like `MESSAGE`, for a stream whose key depends on the context.
     pub const BOUND_MESSAGE: Label = Label("claviger/v1/bound-message");
-    /// Starts the associated data of a message.
+    /// The prefix of a message's associated data.
     pub const AAD: Label = Label("claviger/v1/aad");
-    /// Starts the input of a share's digest d_i.
+    /// The prefix of the bytes that are hashed to get a share's digest (d_i).
     pub const SHARE: Label = Label("claviger/v1/share");
-    /// Derives the seed of the key that proves possession of a share.
+    /// Label for deriving the seed of a share's proof key, which proves possession of the share.
     pub const SHARE_PROOF_KEY: Label = Label("claviger/v1/share-proof-key");
-    /// Starts the message that a proof of possession signs.
+    /// The prefix of the message that is signed to prove possession of a share.
     pub const SHARE_PROOF: Label = Label("claviger/v1/share-proof");
-    /// Derives a tenant's tag under I.
+    /// Label for deriving a tenant's tag with the index key (I).
     pub const TENANT_TAG: Label = Label("claviger/v1/tenant-tag");
-    /// Derives a record's tag under I.
+    /// Label for deriving a record's tag with the index key (I).
     pub const RECORD_TAG: Label = Label("claviger/v1/record-tag");
     /// Derives the tag that replaces a sensitive string in an audit record.
     pub const AUDIT_TAG: Label = Label("claviger/v1/audit-tag");
@@ -61,7 +63,7 @@ pub mod label {
     pub const SHARE_TRANSIT: Label = Label("claviger/v1/share-transit");
     /// Seals the root key on its way to a verified peer.
     pub const ROOT_TRANSIT: Label = Label("claviger/v1/root-transit");
-    /// Derives the key that proves possession of a root key, from R.
+    /// Label for deriving a proof key from the root key. A node uses the proof key to show that it has or had that root key.
     pub const ROOT_HOLDER: Label = Label("claviger/v1/root-holder");
     /// Expands an element of the state hash.
     pub const LTHASH: Label = Label("claviger/v1/lthash");
@@ -98,7 +100,7 @@ pub mod label {
 pub use label::Label;
 
 pub const SALT_BYTES: usize = 32;
-/// What SU adds to a plaintext, in bytes: the salt in front and the tag behind.
+/// The number of bytes that single-use encryption (SU) adds to a plaintext: the salt before it and the tag after it.
 pub const SU_BYTES: usize = SALT_BYTES + TAG_BYTES;
 
 /// A derivation context: one byte with the number of fields, followed by the fields. Integers are big-endian. Ids and hashes are
@@ -152,7 +154,7 @@ pub fn derive<const N: usize>(key: &Secret32, label: Label, ctx: &KdfContext) ->
     Secret::filled_by(|out| derive_into(key, label, ctx.as_slice(), out))
 }
 
-/// `KDF` into a buffer.
+/// Computes `KDF` and writes the derived bytes to `out`.
 pub(crate) fn derive_into(key: &Secret32, label: Label, ctx: &[u8], out: &mut [u8]) {
     let bits = u32::try_from(out.len() * 8).expect("at most 8,160 bytes are asked for").to_be_bytes();
     hkdf_expand(key, &[label.0.as_bytes(), &[0], ctx, &bits], out);
@@ -177,7 +179,7 @@ pub(crate) fn derive_with_hmac<E>(
     Ok(())
 }
 
-/// `SU(K, label; ctx)` over the plaintext: salt, ciphertext, tag.
+/// Encrypts the plaintext with single-use encryption, `SU(K, label; ctx)`. Returns the salt, the ciphertext and the tag, in that order.
 pub fn seal_with_single_use_key(
     key: &Secret32,
     label: Label,
@@ -190,7 +192,7 @@ pub fn seal_with_single_use_key(
     sealed
 }
 
-/// `SU`, appended to `out`.
+/// Encrypts with single-use encryption (`SU`), and appends the result to `out`.
 pub(crate) fn seal_and_append_to(
     out: &mut Vec<u8>,
     key: &Secret32,
@@ -199,7 +201,7 @@ pub(crate) fn seal_and_append_to(
     plaintext: &[u8],
     salt: Fresh<SALT_BYTES>,
 ) {
-    out.reserve_exact(plaintext.len() + SU_BYTES); // no copy of the plaintext may stay behind in an outgrown buffer
+    out.reserve_exact(plaintext.len() + SU_BYTES); // Reserve first: growing later would leave a copy of the plaintext in memory.
     let (key, aad, salt) = derive_single_use_key(key, label, ctx, salt.into_bytes());
     out.extend_from_slice(&salt);
     let start = out.len();

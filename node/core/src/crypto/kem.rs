@@ -1,5 +1,5 @@
-//! Encryption to a public key: X-Wing (X25519 with ML-KEM-768, draft-connolly-cfrg-xwing-kem-06), then SU under the shared
-//! secret.
+//! Encryption to a public key. X-Wing (X25519 with ML-KEM-768, draft-connolly-cfrg-xwing-kem-06) establishes a shared secret. The
+//! plaintext is then encrypted under that secret with single-use encryption (SU).
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto::kdf::{self, KdfContext, Label, SALT_BYTES, SU_BYTES};
@@ -10,9 +10,9 @@ use crate::secret::{Secret, Secret32, SecretBytes, StackUse, with_wiped_stack};
 use x_wing::kem::{Decapsulator, KeyExport};
 use x_wing::{Ciphertext, DecapsulationKeyRejectNonContrib, EncapsulationKey, SharedKey, TryDecapsulate};
 
-/// Width of a public key, in bytes: ML-KEM-768 1,184, X25519 32.
+/// Length of a public key, in bytes: 1,184 for ML-KEM-768 plus 32 for X25519.
 pub const KEM_PUBLIC_BYTES: usize = 1_216;
-/// Width of an encapsulation, in bytes: ML-KEM-768 1,088, X25519 32.
+/// Length of an encapsulation, in bytes: 1,088 for ML-KEM-768 plus 32 for X25519.
 pub const ENCAPSULATION_BYTES: usize = 1_120;
 /// Longest plaintext of a box, in bytes. Boxes hold only keys and shares.
 pub const BOX_PLAINTEXT_BYTES_MAX: usize = 4_096;
@@ -22,7 +22,7 @@ pub const BOX_PLAINTEXT_BYTES_MAX: usize = 4_096;
 pub struct KemPublic(pub [u8; KEM_PUBLIC_BYTES]);
 
 impl KemPublic {
-    /// SHA-256 of the key. Formats bind it, people compare it, and Debug prints it.
+    /// Returns the SHA-256 of the key. This fingerprint stands for the key in formats, in comparisons by people, and in Debug output.
     pub fn fingerprint(&self) -> Digest {
         sha256(&[&self.0])
     }
@@ -56,7 +56,7 @@ impl KemSecret {
         KemSecret(seed)
     }
 
-    /// The seed, to store the key sealed.
+    /// Returns the seed, so that the key can be stored in sealed form.
     pub fn seed(&self) -> &Secret32 {
         &self.0
     }
@@ -66,7 +66,7 @@ impl KemSecret {
         KemPublic(bytes.as_slice().try_into().expect("an X-Wing public key has 1,216 bytes"))
     }
 
-    /// Refuses an X25519 point of small order, which no honest sender sends.
+    /// Returns a decapsulation key that refuses X25519 points of small order. An honest sender never sends such a point.
     fn decapsulation_key(&self) -> DecapsulationKeyRejectNonContrib {
         DecapsulationKeyRejectNonContrib::from(*self.0.expose())
     }
@@ -128,7 +128,7 @@ pub fn open_sealed_box(key: &KemSecret, label: Label, ctx: &KdfContext, sealed: 
     kdf::open_with_single_use_key(&shared, label, &ctx, &sealed.sealed)
 }
 
-/// Binds the context, the recipient and the encapsulation, as one context of three fields.
+/// Builds a derivation context with three fields: the caller's context, the recipient, and the encapsulation.
 fn context_with_key_and_encapsulation(
     ctx: &KdfContext,
     public: &KemPublic,

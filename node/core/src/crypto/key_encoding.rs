@@ -1,4 +1,4 @@
-//! Converts between the stored secret of a key and what other software reads: raw bytes for AES and HMAC, PKCS #8 for all others.
+//! Converts a key's stored secret to and from the formats of other software: raw bytes for AES and HMAC, PKCS #8 for all other keys.
 
 use super::transit::TransitKey;
 use crate::algorithm::{Algorithm, Family, MlDsaSet};
@@ -12,14 +12,15 @@ use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfoRef, Subject
 
 const INVALID_KEY_MESSAGE: &str = "does not hold a valid private key of this algorithm in PKCS #8";
 
-/// The seed rho, with which the public and the expanded key of ML-DSA both begin (FIPS 204 §7.2).
+/// Length of the seed rho. An ML-DSA public key and an expanded ML-DSA key both begin with rho (FIPS 204 §7.2).
 const ML_DSA_RHO_BYTES: usize = 32;
 /// The seed of ML-KEM has two halves, d and z (FIPS 203 §6.1).
 const ML_KEM_HALF_SEED_BYTES: usize = 32;
-/// An expanded ML-KEM key ends with the public key, and then these bytes: the public key's hash, and z.
+/// An expanded ML-KEM key ends with the public key and a trailer of this length. The trailer holds the public key's hash and z, the
+/// second half of the seed.
 const ML_KEM_TRAILER_BYTES: usize = 32 + ML_KEM_HALF_SEED_BYTES;
 
-/// The secret to store for an imported key. The error completes a sentence whose subject is the file or field.
+/// Decodes an imported key into the secret to store. The error text is meant to follow the name of the file or field.
 pub fn decode(algorithm: Algorithm, encoded: &SecretBytes) -> Result<SecretBytes, &'static str> {
     with_wiped_stack(StackUse::Medium, || decode_by_family(algorithm, encoded.expose()))
 }
@@ -81,7 +82,7 @@ fn seed_matches_rest_of_key(algorithm: Algorithm, der: &[u8], seed: &SecretBytes
     Some(public_key_matches && expanded.is_none_or(matches_seed))
 }
 
-/// The reverse of [`decode`]. None if `secret` is not of that algorithm.
+/// The reverse of [`decode`]. Returns None if `secret` is not a valid secret for `algorithm`.
 pub fn encode(algorithm: Algorithm, secret: &SecretBytes) -> Option<SecretBytes> {
     with_wiped_stack(StackUse::Medium, || encode_by_family(algorithm, secret))
 }
@@ -92,7 +93,8 @@ fn encode_by_family(algorithm: Algorithm, secret: &SecretBytes) -> Option<Secret
             Some(copy_secret(secret.expose()))
         }
         Family::Ecdsa(curve) | Family::Ecdh(curve) => {
-            // A key that was read without its public key would be written without it, which some tools refuse.
+            // Rebuild the key with its public key. Otherwise the PKCS #8 output would lack the public key, and some tools refuse
+            // such files.
             let bare = curve.parse_scalar(secret.expose())?;
             let signing = curve.ecdsa_signing_algorithm();
             let key =
@@ -118,7 +120,7 @@ pub fn ed25519_seed_to_pkcs8(seed: &[u8; 32]) -> SecretBytes {
     encode(Algorithm::EcSignEd25519, &copy_secret(seed)).expect("any 32 bytes are a seed")
 }
 
-/// Also takes PKCS #1, which older versions of `openssl genrsa` write.
+/// Checks an RSA private key and returns it in PKCS #8. The input may also be in PKCS #1, which older `openssl genrsa` versions write.
 fn rsa_key_to_checked_pkcs8(bits: usize, bytes: &[u8]) -> Result<SecretBytes, &'static str> {
     let key = rsa::KeyPair::from_pkcs8(bytes).or_else(|_| rsa::KeyPair::from_der(bytes));
     let key = key.map_err(|_| "does not hold a valid RSA private key of at least 2048 bits")?;
@@ -147,7 +149,7 @@ pub(super) fn encode_subject_public_key_info(algorithm: Algorithm, raw: &[u8]) -
     to_der(&SubjectPublicKeyInfoRef { algorithm: SeedForm::for_algorithm(algorithm)?.identifier, subject_public_key })
 }
 
-/// How PKCS #8 holds a seed.
+/// Describes how a private key's seed is encoded in PKCS #8.
 struct SeedForm {
     identifier: AlgorithmIdentifierRef<'static>,
     /// Tag and length in front of the seed.

@@ -1,5 +1,5 @@
-//! Wraps keys for import and export, as `CKM_RSA_AES_KEY_WRAP` of PKCS #11: a one-time AES-256 key under RSA-OAEP with SHA-256,
-//! followed by the key under AES-KWP (RFC 5649).
+//! Wraps keys for import and export, in the format of PKCS #11's `CKM_RSA_AES_KEY_WRAP`. The output has two parts: a one-time
+//! AES-256 key encrypted with RSA-OAEP and SHA-256, and then the target key wrapped with that AES key using AES-KWP (RFC 5649).
 
 use super::key_encoding::check_exponent_and_count_modulus_bits;
 use super::private::PrivateKey;
@@ -22,7 +22,7 @@ const KWP_EXTRA_BYTES_MAX: usize = 15;
 pub struct WrapRecipient(PublicEncryptingKey);
 
 impl WrapRecipient {
-    /// `der` is a SubjectPublicKeyInfo. The error completes a sentence whose subject is the file or field.
+    /// Parses a SubjectPublicKeyInfo in DER. The error text is meant to follow the name of the file or field.
     pub fn parse(der: &[u8]) -> Result<WrapRecipient, &'static str> {
         const WANTED: &str = "must hold an RSA public key of 3072 to 8192 bits";
         let key = PublicEncryptingKey::from_der(der).map_err(|_| WANTED)?;

@@ -6,10 +6,11 @@ use super::key_encoding::to_der;
 use crate::algorithm::{Algorithm, Curve, Family};
 use pkcs8::der::asn1::UintRef;
 
-/// The upper and the lower half of n (SEC 2 §2.4.1).
+/// The order n of secp256k1, as its upper and lower 128 bits (SEC 2 §2.4.1).
 const ORDER: [u128; 2] = [0xffffffff_ffffffff_ffffffff_fffffffe, 0xbaaedce6_af48a03b_bfd25e8c_d0364141];
 
-/// Takes and returns DER. Signatures of other algorithms stay as they are. None if the signature is malformed.
+/// Converts a DER-encoded secp256k1 signature to its low-s form, also in DER. Returns signatures of other algorithms unchanged.
+/// Returns None if the signature is malformed.
 pub(super) fn normalize(algorithm: Algorithm, signature: Vec<u8>) -> Option<Vec<u8>> {
     if !matches!(algorithm.family(), Family::Ecdsa(Curve::Secp256k1)) {
         return Some(signature);
@@ -22,7 +23,7 @@ pub(super) fn normalize(algorithm: Algorithm, signature: Vec<u8>) -> Option<Vec<
     to_der(&[UintRef::new(r).ok()?, UintRef::new(s.min(negated.as_slice())).ok()?])
 }
 
-/// Both numbers are big-endian, and have 32 bytes. None if `scalar` is above the order.
+/// Returns the curve's order minus `scalar`, or None if `scalar` is above the order. Input and output are 32 big-endian bytes.
 fn subtract_from_order(scalar: &[u8]) -> Option<Vec<u8>> {
     let (lower, borrow) = ORDER[1].overflowing_sub(u128::from_be_bytes(*scalar.last_chunk()?));
     let upper = (ORDER[0] - u128::from(borrow)).checked_sub(u128::from_be_bytes(*scalar.first_chunk()?))?;

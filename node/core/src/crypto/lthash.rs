@@ -40,7 +40,7 @@ impl LtHash {
         self.count_element(element, 1);
     }
 
-    /// The element must have been added before.
+    /// Removes an element from the hash. The element must have been added before.
     pub fn remove(&mut self, element: &[u8]) {
         self.count_element(element, 1_u16.wrapping_neg());
     }

@@ -1,7 +1,8 @@
-//! All algorithms, as one table with two implementations that must agree. All other code encrypts, signs and hashes through this
-//! module, except that `credential::jws` verifies JWTs itself.
+//! The cryptographic algorithms, as a table of functions. The table has two implementations, which must give the same results. All
+//! other code encrypts, signs and hashes through this module, except that `credential::jws` verifies JWTs itself.
 //!
-//! The table's keys are always 32 uniform bytes, and it draws no randomness. [`private`] has the further algorithms of users' keys.
+//! The table's functions always take keys of 32 uniformly random bytes, and never generate randomness. The additional algorithms
+//! for users' keys are in [`private`].
 
 mod aws_lc;
 pub mod hsm_key;
@@ -37,7 +38,7 @@ pub const TAG_BYTES: usize = 16;
 /// The first byte of an elliptic curve point that has both coordinates (SEC 1 §2.3.3).
 const UNCOMPRESSED_POINT_TAG: u8 = 4;
 
-/// One implementation of every algorithm. Tests compare the two.
+/// A table with one function for each algorithm. There are two such tables, and tests compare their results.
 pub struct Algorithms {
     pub name: &'static str,
     /// AES-256-GCM (SP 800-38D): encrypts in place and returns the tag.
@@ -60,7 +61,7 @@ pub struct Algorithms {
 
 /// Encrypts `in_out` in place and returns the tag.
 pub type AeadSeal = fn(key: &[u8; 32], nonce: &[u8; 12], aad: &[u8], in_out: &mut [u8]) -> [u8; TAG_BYTES];
-/// `sealed` is the ciphertext followed by its tag.
+/// Decrypts `sealed`, which is the ciphertext followed by its tag.
 pub type AeadOpen = fn(key: &[u8; 32], nonce: &[u8; 12], aad: &[u8], sealed: &[u8]) -> Option<SecretBytes>;
 
 /// Used for callers' data, records, transactions and all hashes, because it is the faster implementation.
@@ -83,7 +84,7 @@ pub fn hmac_sha256(key: &Secret32, parts: &[&[u8]]) -> [u8; 32] {
     (DEFAULT.hmac_sha256)(key.expose(), parts)
 }
 
-/// Like [`hmac_sha256`], for protocols that use text as the key and use the result as another key.
+/// Like [`hmac_sha256`], but takes a key of any length and returns a secret. It is for protocols that derive a key from a text key.
 pub(crate) fn hmac_sha256_with_any_key(key: &[u8], parts: &[&[u8]]) -> Secret32 {
     with_wiped_stack(StackUse::Small, || Secret32::filled_by(|mac| *mac = aws_lc::hmac_sha256(key, parts)))
 }

@@ -1,6 +1,6 @@
 //! Signatures, MACs, RSA-OAEP and key agreement with users' keys.
 //!
-//! RSA, ECDSA and ML-DSA take randomness from aws-lc, so the simulator cannot repeat them.
+//! RSA, ECDSA and ML-DSA take randomness from aws-lc, so the simulator cannot reproduce their results.
 
 use super::key_encoding::encode_subject_public_key_info;
 use super::low_s;
@@ -55,7 +55,7 @@ enum ParsedPrivateKey {
     XWing(Box<x_wing::DecapsulationKeyRejectNonContrib>),
 }
 
-/// The secret of a new key, as it is stored: its bytes, a seed or a scalar. None for RSA: see [`generate_rsa`].
+/// Generates the secret of a new key in its stored form: raw key bytes, a seed or a scalar. Returns None for RSA: see [`generate_rsa`].
 pub fn generate_non_rsa_secret(algorithm: Algorithm, drbg: &mut Drbg) -> Option<SecretBytes> {
     fn random_secret<const N: usize>(drbg: &mut Drbg) -> SecretBytes {
         SecretBytes::from_vec(Secret::<N>::from_fresh(drbg.fresh()).expose().to_vec())
@@ -71,7 +71,7 @@ pub fn generate_non_rsa_secret(algorithm: Algorithm, drbg: &mut Drbg) -> Option<
         | Family::X25519 => random_secret::<32>(drbg),
         Family::Hmac(HashAlgorithm::Sha384) => random_secret::<48>(drbg),
         Family::Hmac(HashAlgorithm::Sha512) | Family::MlKem768 | Family::MlKem1024 => random_secret::<64>(drbg),
-        // The cipher's key, and the HMAC key.
+        // A Transit secret is the cipher key followed by the HMAC key.
         Family::Transit(TransitCipher::Aes128Gcm, _) => random_secret::<48>(drbg),
         Family::Transit(TransitCipher::Aes256Gcm | TransitCipher::ChaCha20Poly1305, _) => random_secret::<64>(drbg),
         // Rejection sampling (FIPS 186-5 §A.2.2): the scalar must be below the order of the group, and not 0.
@@ -110,7 +110,7 @@ pub fn generate_rsa(algorithm: Algorithm) -> Result<SecretBytes, InternalError> 
 impl PrivateKey {
     /// Returns None for AES, or if `secret` is not a valid stored secret for `algorithm`.
     pub fn parse(algorithm: Algorithm, secret: &SecretBytes) -> Option<PrivateKey> {
-        // The optimizer uses one stack frame for all algorithms, so every algorithm uses as much stack as ML-KEM.
+        // Always wipe a large area: the optimizer uses one stack frame for all algorithms, so each uses as much stack as ML-KEM.
         with_wiped_stack(StackUse::Large, || PrivateKey::parse_unwiped(algorithm, secret))
     }
 
@@ -150,7 +150,7 @@ impl PrivateKey {
         if let ParsedPrivateKey::Transit(key) = &*self.parsed { Some(key) } else { None }
     }
 
-    /// ECDSA signatures are in DER, with a low s on secp256k1. ML-DSA has an empty context.
+    /// Signs `input`. ECDSA signatures are in DER, and secp256k1 signatures use the low-s form. ML-DSA signs with an empty context.
     pub fn sign(&self, input: &SignInput, scheme: SignatureScheme) -> Result<Vec<u8>, Error> {
         with_wiped_stack(stack_use(self.algorithm), || self.sign_unwiped(input, scheme))
     }
@@ -201,7 +201,7 @@ impl PrivateKey {
         }
     }
 
-    /// RSA-OAEP with an empty label, and the same hash for MGF1.
+    /// Encrypts with RSA-OAEP. The label is empty, and OAEP and MGF1 use the same hash.
     pub fn encrypt(&self, plaintext: &SecretBytes, hash: OaepHash) -> Result<Vec<u8>, Error> {
         let ParsedPrivateKey::RsaOaep(_, key, default) = &*self.parsed else { return Err(ALGORITHM_UNCHECKED.into()) };
         let padding = self.choose_oaep(default, hash)?;
@@ -240,7 +240,7 @@ impl PrivateKey {
         }
     }
 
-    /// The raw shared secret. For ECDH, `ciphertext` is the other party's public key.
+    /// Returns the raw shared secret. For ECDH, `ciphertext` is the other party's public key.
     pub fn decapsulate(&self, ciphertext: &[u8]) -> Result<SecretBytes, Error> {
         with_wiped_stack(StackUse::Large, || self.decapsulate_unwiped(ciphertext))
     }
@@ -312,7 +312,7 @@ impl ParsedPrivateKey {
     }
 }
 
-/// `scheme` must be complete.
+/// Verifies a signature. The caller must already have filled in the key's defaults in `scheme`.
 pub(super) fn verify_with_public_key(
     algorithm: Algorithm,
     public: &[u8],
@@ -410,7 +410,7 @@ impl Curve {
     /// Returns None unless `scalar` has the curve's length and lies between 0 and the curve's order.
     pub(super) fn parse_scalar(self, scalar: &[u8]) -> Option<sig::EcdsaKeyPair> {
         let length = u8::try_from(scalar.len()).ok().filter(|_| scalar.len() == self.scalar_bytes())?;
-        // An ECPrivateKey of version 1, without its optional fields (RFC 5915 §3). aws-lc-rs reads no bare scalar for secp256k1.
+        // aws-lc-rs cannot read a bare secp256k1 scalar, so wrap it in a version 1 ECPrivateKey without optional fields (RFC 5915 §3).
         let der = SecretBytes::from_vec([&[0x30, length + 5, 2, 1, 1, 4, length], scalar].concat());
         sig::EcdsaKeyPair::from_private_key_der(self.ecdsa_signing_algorithm(), der.expose()).ok()
     }

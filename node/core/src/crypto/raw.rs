@@ -23,7 +23,7 @@ const NOT_AES: InvalidRequest =
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CipherMode {
-    /// The tag of 16 bytes follows the ciphertext.
+    /// AES-GCM. The 16-byte tag follows the ciphertext.
     Gcm,
     CbcPkcs7,
     /// Without padding.
@@ -38,7 +38,7 @@ impl CipherMode {
 
 pub struct CipherInput {
     pub mode: CipherMode,
-    /// May be empty for an encryption. A random IV is then generated.
+    /// When encrypting, the caller may leave the IV empty to have a random IV generated.
     pub iv: Vec<u8>,
     pub associated_data: Vec<u8>,
     pub data: SecretBytes,
@@ -158,7 +158,7 @@ fn decrypt_with_cipher(cipher: RawCipher, input: &CipherInput) -> Result<SecretB
     plaintext.map(|plaintext| SecretBytes::from_vec(plaintext.to_vec())).map_err(|_| Undecryptable)
 }
 
-/// The hash of an HMAC algorithm, by KMIP's number.
+/// Returns the hash that an HMAC algorithm uses. `algorithm` is the algorithm's number in KMIP.
 pub fn hash_of_kmip_hmac_algorithm(algorithm: u32) -> Option<HashAlgorithm> {
     match algorithm {
         KMIP_HMAC_SHA256 => Some(HashAlgorithm::Sha256),

@@ -1,6 +1,6 @@
-//! RSA keys among the managed objects: their encodings, and RSA-OAEP.
+//! Encodings and RSA-OAEP for RSA keys that are stored as managed objects.
 //!
-//! Clients register keys in any of the usual encodings, and often name the wrong one. So the encoding is read from the bytes.
+//! Clients register keys in any of the usual encodings, and often name the wrong one. So the encoding is detected from the bytes.
 
 use super::key_encoding::{decode_der_pair, to_der};
 use crate::error::InvalidRequest::{self, FailedPrecondition, FieldTooLong, Undecryptable};
@@ -51,7 +51,7 @@ impl<'a> RsaPublicKeyRef<'a> {
     }
 }
 
-/// A private key, read from PKCS #1 or PKCS #8. Its numbers are not checked.
+/// A private key, read from PKCS #1 or PKCS #8. Parsing does not check that its numbers form a valid RSA key.
 pub struct RsaPrivateKeyRef<'a> {
     pkcs1: &'a [u8],
     public: [UintRef<'a>; 2],
@@ -92,7 +92,7 @@ impl<'a> RsaPrivateKeyRef<'a> {
     }
 }
 
-/// The hash of the label, and of MGF1.
+/// The hash that RSA-OAEP uses, both for its label and for MGF1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OaepDigest {
     Sha1,

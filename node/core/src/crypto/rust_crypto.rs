@@ -1,4 +1,4 @@
-//! The algorithms on the RustCrypto crates and ed25519-dalek. Their AES-GCM and Ed25519 do the custody work.
+//! Implements the algorithms with the RustCrypto crates and ed25519-dalek. The key custody code uses this AES-GCM and Ed25519.
 
 use super::{Algorithms, TAG_BYTES, signing::is_canonical_and_not_small_order};
 use crate::secret::{SecretBytes, StackUse, with_wiped_stack};

@@ -4,7 +4,7 @@ use crate::algorithm::{Algorithm, Family, HashAlgorithm, RsaScheme};
 use crate::error::InvalidRequest::{self, BadField};
 use aws_lc_rs::signature::{self as sig, RsaPssSaltLength};
 
-/// A field that is None means the key's default.
+/// The hash and padding of a signature. If a field is None, the key's default is used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SignatureScheme {
     pub hash: Option<HashAlgorithm>,
@@ -21,11 +21,11 @@ pub enum SignaturePadding {
     PssMaxSalt,
 }
 
-/// The hash of RSA-OAEP and of its MGF1. The caller must name the hash, because trying both would reveal which one failed.
+/// The hash for RSA-OAEP and its MGF1. The caller must name the hash. Trying both hashes in turn would reveal which of them failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OaepHash {
     KeyDefault,
-    /// Only for keys with several schemes.
+    /// SHA-1 is allowed only for RSA keys whose callers may choose the hash and padding.
     Sha1,
 }
 
@@ -60,7 +60,7 @@ impl SignatureScheme {
         }
     }
 
-    /// The parameters for signing, and for verifying. None unless both fields are set.
+    /// Returns the RSA parameters for signing and for verifying. Returns None unless both the hash and the padding are set.
     pub(super) fn rsa_parameters(self) -> Option<(&'static dyn sig::RsaEncoding, &'static sig::RsaParameters)> {
         use HashAlgorithm::{Sha256, Sha384, Sha512};
         use SignaturePadding::{Pkcs1, Pss, PssMaxSalt};

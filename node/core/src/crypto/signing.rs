@@ -1,4 +1,4 @@
-//! Signatures: the cluster's own are Ed25519, over a domain label followed by the content.
+//! Signatures. The cluster's own signatures use Ed25519, and sign a domain label followed by the content.
 
 use super::{CUSTODY, DEFAULT, aws_lc};
 use crate::name::{Signature, VerifyingKey};
@@ -13,7 +13,7 @@ pub struct SigningKey {
 }
 
 impl SigningKey {
-    /// The key of a seed (RFC 8032 §5.1.5): any 32 uniform bytes.
+    /// Derives the key from a seed (RFC 8032 §5.1.5). Any 32 uniformly random bytes are a valid seed.
     pub fn from_seed(seed: Secret32) -> Self {
         let pair = aws_lc::ed25519_key_pair(seed.expose());
         SigningKey { seed, pair }
@@ -23,19 +23,20 @@ impl SigningKey {
         VerifyingKey(aws_lc::ed25519_public_key(&self.pair))
     }
 
-    /// The seed, to store the key sealed.
+    /// Returns the seed, so that the key can be stored in sealed form.
     pub fn seed(&self) -> &Secret32 {
         &self.seed
     }
 }
 
-/// `message` must start with the domain label of its kind.
+/// Signs `message`, which must start with the domain label for that kind of message.
 pub fn sign(key: &SigningKey, message: &[u8]) -> Signature {
     Signature((CUSTODY.ed25519_sign)(key.seed.expose(), message))
 }
 
-/// Verifies a signature strictly: s must be reduced (RFC 8032 §5.1.7), and neither the key nor R may have small order or a
-/// non-canonical encoding. So two implementations never disagree about a signature, and no signature fits two messages.
+/// Verifies a signature strictly. Its scalar s must be reduced (RFC 8032 §5.1.7). The public key and the signature's point R must
+/// be canonically encoded and must not have small order. With these rules, two implementations never disagree about a signature,
+/// and no signature is valid for two messages.
 pub fn verify(key: &VerifyingKey, message: &[u8], signature: &Signature) -> bool {
     (CUSTODY.ed25519_verify)(&key.0, message, &signature.0)
 }
@@ -69,8 +70,8 @@ pub(super) fn is_canonical_and_not_small_order(bytes: &[u8; 32]) -> bool {
 /// p = 2^255 - 19, little-endian.
 const PRIME: [u8; 32] = all_ones_with_end_bytes(0xed, 0x7f);
 
-/// y of the eight points whose order divides 8, without the sign of x: 0 (order 4), 1 (order 1), p-1 (order 2), and two of order
-/// 8.
+/// The y coordinates of the eight points whose order divides 8, without the sign bit of x. The values are 0 (order 4), 1 (order 1),
+/// p-1 (order 2), and two values for the points of order 8.
 const SMALL_ORDER: [[u8; 32]; 5] = [
     [0; 32],
     little_endian_one(),

@@ -1,5 +1,5 @@
-//! The ciphertexts and HMACs of Vault's Transit engine, for keys that were imported from it. Section 9 of `docs/formats.md` has the
-//! format. It names no key or version, and does not commit to its key.
+//! The ciphertexts and HMACs of Vault's Transit engine, for keys that were imported from it. Section 9 of `docs/formats.md`
+//! describes the format. A ciphertext in this format does not identify its key or key version, and is not key-committing.
 
 use super::{NONCE_BYTES, TAG_BYTES};
 use crate::algorithm::{Family, HashAlgorithm, TransitCipher, TransitMode};
@@ -13,8 +13,8 @@ use data_encoding::BASE64;
 use std::ops::RangeInclusive;
 use zeroize::Zeroizing;
 
-/// This limit is higher than for our own format. Vault has no such limit, so users have stored longer ciphertexts, and `rewrap`
-/// must be able to encrypt them again.
+/// Longest Transit plaintext, in bytes. The limit is higher than for our own format, because Vault has no such limit. Users have
+/// therefore stored longer ciphertexts, and `rewrap` must be able to encrypt them again.
 pub const PLAINTEXT_BYTES_MAX: usize = 1 << 20;
 /// Length of the HMAC key, which follows the cipher key in a stored secret. The key for convergent nonces has the same length.
 pub const HMAC_KEY_BYTES: usize = 32;
@@ -26,7 +26,7 @@ const LIBRARY_FAILED: InternalError = InternalError("the cryptographic library r
 
 /// One version of a key.
 pub struct TransitKey {
-    /// None for the type `hmac`.
+    /// None if the key has Transit's type `hmac`, which has no cipher.
     cipher: Option<CipherKey>,
     hmac_key: SecretBytes,
 }
@@ -36,10 +36,10 @@ enum CipherKey {
     Derived { cipher: TransitCipher, root: hkdf::Prk, is_convergent: bool },
 }
 
-/// The two fields of a Transit request that go into a ciphertext. Empty if absent.
+/// The two fields of a Transit request that a ciphertext is bound to. A field is empty if the request did not set it.
 #[derive(Default)]
 pub struct TransitContext {
-    /// The field `context`.
+    /// The request's `context` field, which is used for key derivation.
     pub derivation: Vec<u8>,
     pub associated_data: Vec<u8>,
 }
@@ -108,7 +108,7 @@ impl TransitKey {
         })
     }
 
-    /// The key for HMACs with `hash`, or with SHA-256. It does not depend on a context.
+    /// Returns the HMAC key for `hash`, or for SHA-256 if `hash` is None. The HMAC key does not depend on a context.
     pub(super) fn hmac_key(&self, hash: Option<HashAlgorithm>) -> hmac::Key {
         hmac::Key::new(hash.unwrap_or(HashAlgorithm::Sha256).hmac_algorithm(), self.hmac_key.expose())
     }
@@ -121,7 +121,7 @@ impl TransitKey {
         let key = self.cipher.as_ref().ok_or(NO_CIPHER)?;
 
         with_wiped_stack(StackUse::Small, || match key {
-            // Vault ignores the context of such a key, so stored ciphertexts do not depend on it.
+            // Ignore the context for a key that is not derived. Vault does the same, so existing ciphertexts do not depend on it.
             CipherKey::Plain(cipher) => work(cipher, None),
             CipherKey::Derived { .. } if context.derivation.is_empty() => {
                 Err(BadField("context", "is missing or empty, and a derived key needs one").into())
@@ -148,7 +148,7 @@ impl CipherKey {
 }
 
 impl TransitContext {
-    /// Takes the pairs of an encryption context.
+    /// Builds the Transit fields from the pairs `context` and `associated_data` of an encryption context. Their values are in Base64.
     pub fn from_pairs<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Result<TransitContext, InvalidRequest> {
         const BAD: InvalidRequest = BadField(
             "context",
@@ -198,8 +198,9 @@ fn derive_key(cipher: TransitCipher, root: &hkdf::Prk, is_convergent: bool, cont
     })
 }
 
-/// The nonce does not depend on the associated data. Two tags for the same nonce and different associated data would reveal the
-/// authentication key (Joux, "Authentication Failures in NIST version of GCM", 2006).
+/// Derives the nonce for a convergent key. Refuses associated data, because the nonce does not depend on it. Two tags for the same
+/// nonce and different associated data would reveal the authentication key (Joux, "Authentication Failures in NIST version of
+/// GCM", 2006).
 fn convergent_nonce(key: &hmac::Key, plaintext: &[u8], context: &TransitContext) -> Result<[u8; NONCE_BYTES], Error> {
     if !context.associated_data.is_empty() {
         let problem = "cannot be used to encrypt with a convergent key, because it allows forgeries; put the value into `context` instead";

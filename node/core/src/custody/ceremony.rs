@@ -1,5 +1,5 @@
-//! An unseal ceremony on its host: a one-time key that shares are encrypted to, and the accepted shares. Each share is checked by
-//! itself when it is offered, so that a refusal can name its holder.
+//! The state of an unseal ceremony on the node that hosts it: a one-time key that shares are encrypted to, and the accepted shares.
+//! Each share is checked individually when it is offered, so that a refusal can name the share's holder.
 //!
 //! A ceremony lives in memory only. This module must not read clocks, make calls, or use the unsealing secret.
 
@@ -23,9 +23,9 @@ use std::collections::BTreeSet;
 pub struct AcceptedShare {
     pub index: u8,
     pub holder: Identity,
-    /// The caller that offered the share: always the holder.
+    /// The caller that offered the share. This is always the share's holder.
     pub bearer: Identity,
-    /// By the host's clock.
+    /// When the share was accepted, by the host's clock.
     pub time: UnixMs,
     /// True if the share must not be forwarded to another ceremony.
     pub no_forwarding: bool,
@@ -39,9 +39,9 @@ pub struct CeremonyProgress {
     /// How many shares open the cluster.
     pub threshold: u8,
     pub opener: Identity,
-    /// By the host's clock.
+    /// When the ceremony started, by the host's clock.
     pub opened: UnixMs,
-    /// By the host's clock.
+    /// When the ceremony expires, by the host's clock.
     pub expires: UnixMs,
     /// In the order of arrival.
     pub accepted: Vec<AcceptedShare>,
@@ -73,8 +73,8 @@ impl CeremonyProgress {
         }
     }
 
-    /// Rebuilds the progress from the shares that a host reports. A share counts only with its holder's signatures.
-    /// None if anything does not verify.
+    /// Rebuilds the progress from the shares that a host reports. Each share must come with its holder's signatures. Returns None if
+    /// any check fails.
     pub fn from_reported_shares(
         key: &CeremonyKey,
         custodians: &Custodians,
@@ -108,7 +108,7 @@ impl CeremonyProgress {
     }
 }
 
-/// The two signatures by which a bearer shows that a share is theirs.
+/// The two signatures with which the caller who offers a share (the bearer) proves that the share is theirs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PossessionProof {
     /// Made with the share's proof key, over [`CeremonyKey::possession_challenge`].
@@ -143,13 +143,13 @@ pub struct Ceremony {
     id: CeremonyId,
     holders: Vec<ShareHolder>,
     accepted: Vec<AcceptedShare>,
-    /// In the order of `accepted`. Kept when the shares are wiped.
+    /// One proof for each entry of `accepted`, in the same order. The proofs are kept when the shares are wiped.
     possession_proofs: Vec<PossessionProof>,
     shares: Vec<Share>,
 }
 
 impl Ceremony {
-    /// Fails if the custodians record is not a valid result of dealing shares.
+    /// Starts a ceremony for these custodians. Fails if their record does not describe a valid set of shares.
     pub fn for_custodians(key: CeremonyKey, custodians: &Custodians) -> Result<Ceremony, ShareError> {
         let context = ShareContext::from_custodians(key.lineage, custodians)?;
         let id = key.ceremony_id();
@@ -177,7 +177,7 @@ impl Ceremony {
     /// Checks a share and keeps it.
     ///
     /// # Errors
-    /// Why the share was refused, and who holds it. The ceremony is then unchanged.
+    /// The error says why the share was refused and who holds it. A refused share leaves the ceremony unchanged.
     pub fn offer_share(
         &mut self,
         now: UnixMs,
@@ -250,7 +250,7 @@ impl Ceremony {
         self.accepted.len() >= usize::from(self.context.threshold())
     }
 
-    /// Combines the shares into the unsealing secret and wipes them. None if shares are missing, or if this was done before.
+    /// Combines the shares into the unsealing secret and wipes them. Returns None if shares are missing or were already combined.
     pub fn combine_shares(&mut self) -> Option<Result<Secret32, ShareError>> {
         if !self.is_complete() || self.shares.is_empty() {
             return None;

@@ -15,9 +15,9 @@ const DOMAIN: &[u8] = b"claviger/v1/consent\0";
 pub struct Consent {
     /// Number of the custodian's share.
     pub index: u8,
-    /// Made with the share's proof key, over the challenge: the subject's digest, the index, the holder.
+    /// Made with the share's proof key. It signs the challenge, which consists of the subject's digest, the share index and the holder.
     pub signature: Signature,
-    /// Made with the holder's own key, over the same challenge in its own domain.
+    /// Made with the holder's own key. It signs the same challenge, with a different domain label.
     pub own_key_signature: Signature,
 }
 
@@ -116,7 +116,7 @@ pub fn has_enough_valid_consents(
     required > 0 && consents.len() >= required && is_sorted_and_distinct && consents.iter().all(is_valid)
 }
 
-/// Like [`verify_and_add`], but a signature that is already there is no error. Returns true if the signature is new.
+/// Like [`verify_and_add`], but a duplicate signature is not an error. Returns true if the signature is new.
 ///
 /// # Errors
 /// As for [`verify_and_add`], except for duplicates.
@@ -133,10 +133,10 @@ pub fn verify_and_add_if_new(
     }
 }
 
-/// Inserts a signature, in the order of the indices.
+/// Verifies a signature and inserts it into `consents`, which stays sorted by share index.
 ///
 /// # Errors
-/// Why the signature does not count. `consents` is then unchanged.
+/// The error says why the signature was refused. A refused signature leaves `consents` unchanged.
 pub fn verify_and_add(
     subject: &Digest,
     custodians: &Custodians,

@@ -1,5 +1,6 @@
-//! Key slots. Each slot holds the root key R in locked form, and has its own KEM key pair. The private key (the private key) is
-//! locked by a slot KEK L, and R is sealed to the public key. So a new R can be put into every slot without a ceremony.
+//! Key slots. Each slot holds the root key (R) in locked form, and has its own KEM key pair. The root key is sealed to the slot's
+//! public key. The slot's private key is locked by a key-encryption key (the slot KEK, L). Only the public key is needed to put a
+//! new root key into a slot, so replacing the root key needs no ceremony.
 
 mod halves;
 
@@ -18,13 +19,13 @@ use crate::secret::{Secret32, SecretBytes};
 pub const SLOTS_MAX: usize = 16;
 
 const FORMAT: u16 = 1;
-/// Format of a slot that holds a half of R.
+/// Format of a slot that holds one half of the root key.
 const FORMAT_HALF: u16 = 2;
 const KIND_CUSTODIANS: u8 = 1;
 const KIND_STATIC: u8 = 2;
 const KIND_HSM: u8 = 3;
 const LOCKED_BYTES: usize = 32 + SU_BYTES;
-/// Longest private key that an HSM has encrypted, in bytes. HSMs add a nonce and a tag, or a digest and padding.
+/// Maximum length of a slot's private key after an HSM has encrypted it, in bytes. HSMs add a nonce and a tag, or a digest and padding.
 pub const HSM_LOCKED_BYTES_MAX: usize = 512;
 
 /// The root key R and its number r.
@@ -47,13 +48,14 @@ impl RootKey {
         &self.key
     }
 
-    /// A copy, for an unseal that continues with a renewed keyring.
+    /// Returns a copy of the root key, for code that must decrypt the keyring again while the original key stays in use.
     pub fn copy(&self) -> RootKey {
         let key = Secret32::copy_from(self.key.expose()).expect("a 32-byte key is as wide as a 32-byte key");
         RootKey { number: self.number, key }
     }
 
-    /// C_R = KDF(R, "claviger/v1/root-commit", lineage r): detects a wrong R at once, and reveals nothing about the right one.
+    /// Returns the commitment to the root key: C_R = KDF(R, "claviger/v1/root-commit", lineage r). It detects a wrong root key
+    /// immediately, and reveals nothing about the correct key.
     pub fn commitment(&self, lineage: &Lineage) -> Digest {
         let ctx = KdfContext::new().fixed_width(&lineage.0).u32(self.number);
         Digest(*kdf::derive::<32>(&self.key, label::ROOT_COMMIT, &ctx).expose())
@@ -63,25 +65,25 @@ impl RootKey {
 /// What locks a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotKind {
-    /// Custodians, with the shares of this epoch.
+    /// The slot is unlocked by custodians, with their shares of this epoch.
     Custodians {
         /// The share epoch.
         epoch: u32,
     },
     /// A 32-byte key in a file: for development and tests.
     Static,
-    /// A key inside an HSM. It unseals a node without custodians.
+    /// The slot is unlocked by a key inside an HSM, so a node can unseal without custodians.
     Hsm {
         /// The node that made the slot with its HSM. Another node can open it too if its HSM has the same key.
         node: NodeId,
-        /// The seal epoch in which the slot opens. A seal-all increments the epoch, so that only custodians can open the cluster
-        /// afterwards.
+        /// The slot may be used only in this seal epoch. A seal-all increments the cluster's seal epoch, so that only custodians can open
+        /// the cluster afterwards.
         seal_epoch: u64,
     },
 }
 
 impl SlotKind {
-    /// Tag and share epoch; 0 if there are no shares.
+    /// Returns the tag that encodes this kind, and the share epoch. The epoch is 0 for kinds without shares.
     fn tag_and_epoch(self) -> (u8, u32) {
         match self {
             SlotKind::Custodians { epoch } => (KIND_CUSTODIANS, epoch),
@@ -116,38 +118,38 @@ impl Canonical for SlotKind {
     }
 }
 
-/// The slot KEK L: locks and unlocks the private key of one slot.
+/// A slot's key-encryption key (L). It locks and unlocks the private key of that slot.
 pub struct SlotKek(Secret32);
 
 impl SlotKek {
-    /// Derives L from the unsealing secret U: KDF(U, "claviger/v1/locker", lineage region epoch slot).
+    /// Derives the slot KEK from the unsealing secret U: KDF(U, "claviger/v1/locker", lineage region epoch slot).
     pub fn from_unsealing_secret(unsealing: &Secret32, sharing: &ShareContext, slot: u32) -> Self {
         let ctx =
             KdfContext::new().fixed_width(&sharing.lineage().0).len_prefixed(sharing.region().as_str().as_bytes());
         SlotKek(kdf::derive(unsealing, label::LOCKER, &ctx.u32(sharing.epoch()).u32(slot)))
     }
 
-    /// The bytes of a key file, unchanged.
+    /// Uses the bytes of a key file directly as the slot KEK.
     pub fn from_static_key(file: Secret32) -> Self {
         SlotKek(file)
     }
 }
 
-/// A slot: the value of its record.
+/// A key slot, as stored in its record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeySlot {
-    /// From 1.
+    /// The slot's number. Numbers start at 1.
     pub number: u32,
     pub kind: SlotKind,
-    /// The public half of its KEM pair. To seal a new R, use the copy in the keyring, not this one.
+    /// The public key of the slot's KEM pair. To seal a new root key, use the copy in the keyring instead of this field.
     pub public: KemPublic,
-    /// The private key: SU under L, or encrypted by the HSM.
+    /// The slot's private key. It is encrypted either with the slot KEK (single-use encryption, SU) or by the HSM.
     locked_seed: Vec<u8>,
-    /// Number r of the root key inside.
+    /// The number of the root key that this slot holds.
     pub root: u32,
-    /// True if the slot holds only one half of R. The slots of the other kind (custodians or HSM) hold the other half.
+    /// True if the slot holds only one half of the root key. Custodians' slots then hold one half, and HSM slots hold the other half.
     pub holds_half: bool,
-    /// R or its half, sealed to `public`.
+    /// The root key, or one half of it, sealed to `public`.
     sealed: SealedBox,
 }
 
@@ -163,17 +165,17 @@ impl UnfinishedSlot {
         UnfinishedSlot { number, kind, pair: KemSecret::from_seed(Secret32::from_fresh(drbg.fresh())) }
     }
 
-    /// The private key, which must be locked.
+    /// Returns the slot's private key, so that the caller can lock (encrypt) it.
     pub fn seed(&self) -> &Secret32 {
         self.pair.seed()
     }
 
-    /// The lock must be bound to this context.
+    /// Returns the context that the encryption of the private key must be bound to.
     pub fn lock_context_bytes(&self, lineage: &Lineage) -> Vec<u8> {
         self.seed_lock_kdf_context(lineage).as_slice().to_vec()
     }
 
-    /// The finished slot, with this locked private key, and with R inside.
+    /// Finishes the slot: stores the locked private key, and seals the root key to the slot's public key.
     pub fn into_key_slot(self, locked_seed: Vec<u8>, root: &RootKey, lineage: &Lineage, drbg: &mut Drbg) -> KeySlot {
         let number = self.number;
         let kind = self.kind;
@@ -188,7 +190,7 @@ impl UnfinishedSlot {
 }
 
 impl KeySlot {
-    /// Makes a slot with a new KEM pair, locked with `slot_kek`, and with R inside.
+    /// Makes a slot that holds the root key. The slot gets a new KEM pair, whose private key is locked with `slot_kek`.
     pub fn generate(
         number: u32,
         kind: SlotKind,
@@ -205,7 +207,7 @@ impl KeySlot {
     }
 
     /// Returns a copy of the slot that opens in seal epoch `current_epoch`, or None if nothing would change. Only an HSM slot that
-    /// holds all of R has a seal epoch to update.
+    /// holds the whole root key has a seal epoch to update.
     pub fn rearmed_for_seal_epoch(&self, current_epoch: u64) -> Option<Self> {
         match self.kind {
             SlotKind::Hsm { node, seal_epoch } if seal_epoch != current_epoch && !self.holds_half => {
@@ -215,8 +217,8 @@ impl KeySlot {
         }
     }
 
-    /// Returns the slot with a new R, sealed to the public key from the keyring. Returns None if the slot has a different public
-    /// key.
+    /// Returns a copy of the slot with a new root key, sealed to the public key from the keyring. Returns None if that public key
+    /// differs from the slot's own.
     pub fn resealed_with_new_root(
         &self,
         public: &KemPublic,
@@ -232,7 +234,7 @@ impl KeySlot {
         Some(KeySlot { root: root.number, holds_half: false, sealed, ..self.clone() })
     }
 
-    /// Like [`KeySlot::resealed_with_new_root`], with the half of R for this kind of slot.
+    /// Like [`KeySlot::resealed_with_new_root`], but seals only the half of the root key that this kind of slot holds.
     pub fn resealed_with_half_of_root(
         &self,
         public: &KemPublic,
@@ -244,12 +246,12 @@ impl KeySlot {
         Some(KeySlot { holds_half: true, ..self.resealed_with_new_root(public, &held.0, lineage, drbg)? })
     }
 
-    /// Returns R if the slot KEK is correct and `commitment` (C_R of the cluster config) matches.
+    /// Returns the root key if the slot KEK is correct and the root key matches `commitment`, which comes from the cluster config.
     pub fn unlock_root_key(&self, slot_kek: &SlotKek, lineage: &Lineage, commitment: &Digest) -> Option<RootKey> {
         self.unlock_root_key_with_seed(self.unlock_seed(slot_kek, lineage)?.expose(), lineage, commitment)
     }
 
-    /// Returns the slot's half of R if the slot KEK is correct. Returns None if the slot holds all of R.
+    /// Returns the slot's half of the root key if the slot KEK is correct. Returns None if the slot holds the whole root key.
     pub fn unlock_root_key_half(&self, slot_kek: &SlotKek, lineage: &Lineage) -> Option<RootKeyHalf> {
         self.unlock_half_with_seed(self.unlock_seed(slot_kek, lineage)?.expose(), lineage)
     }
@@ -265,18 +267,19 @@ impl KeySlot {
         (self.locked_seed.clone(), ctx.as_slice().to_vec())
     }
 
-    /// True if `seed` is the private key.
+    /// True if `seed` is this slot's private key.
     pub fn is_unlocked_by(&self, seed: &[u8]) -> bool {
         Secret32::copy_from(seed).is_some_and(|seed| KemSecret::from_seed(seed).public_key() == self.public)
     }
 
-    /// Returns R if `seed` is the slot's private key and `commitment` (C_R of the cluster config) matches.
+    /// Returns the root key if `seed` is the slot's private key and the root key matches `commitment`, which comes from the
+    /// cluster config.
     pub fn unlock_root_key_with_seed(&self, seed: &[u8], lineage: &Lineage, commitment: &Digest) -> Option<RootKey> {
         let root = self.decrypt_unverified_root_or_half(seed, lineage)?;
         constant_time_eq(&root.commitment(lineage).0, &commitment.0).then_some(root)
     }
 
-    /// Returns the slot's half of R if `seed` is the slot's private key. Returns None if the slot holds all of R.
+    /// Returns the slot's half of the root key if `seed` is the slot's private key. Returns None if the slot holds the whole root key.
     pub fn unlock_half_with_seed(&self, seed: &[u8], lineage: &Lineage) -> Option<RootKeyHalf> {
         self.decrypt_unverified_root_or_half(seed, lineage).filter(|_| self.holds_half).map(RootKeyHalf)
     }
@@ -293,7 +296,8 @@ impl KeySlot {
     }
 }
 
-/// The digest of the slots in a cluster config: SHA-256 over their count and their record values, in the order of their numbers.
+/// Returns the digest that a cluster config stores for its slots. It is SHA-256 over the slot count and the encoded slots, in order
+/// of slot number.
 pub fn slots_digest(slots: &[KeySlot]) -> Digest {
     let mut w = Writer::default();
     w.list(slots);

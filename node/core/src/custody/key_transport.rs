@@ -1,5 +1,5 @@
-//! Secrets in transit between two machines: a share to its ceremony's host, the root key to a verified peer. Each is sealed to a
-//! one-time KEM key that the receiver signed, and bound to its purpose.
+//! Protects secrets that are sent between two machines: a share sent to a ceremony's host, and the root key sent to a verified peer.
+//! Each secret is sealed to a one-time KEM key that the receiver has signed, and is bound to its purpose.
 
 use crate::codec::{Canonical, Writer};
 use crate::crypto::kdf::{self, KdfContext, label};
@@ -12,10 +12,11 @@ use crate::drbg::Drbg;
 use crate::name::{Identity, Lineage, NodeId, Signature, VerifyingKey};
 use crate::secret::Secret32;
 
-/// Domain of a node's signature on a one-time key for the root key.
+/// The domain label for a node's signature on the one-time key with which it receives the root key.
 const ONE_TIME_DOMAIN: &[u8] = b"claviger/v1/one-time-key\0";
 
-/// Seals a share to a ceremony's key, for its bearer, and returns the encoded box. None if the key is not a valid X-Wing key.
+/// Seals a share to a ceremony's key, binds it to its bearer, and returns the encoded box. Returns None if the key is not a valid
+/// X-Wing key.
 pub fn seal_share_to_ceremony_key(
     key: &CeremonyKey,
     bearer: &Identity,
@@ -42,15 +43,15 @@ fn share_transit_kdf_context(key: &CeremonyKey, bearer: &Identity, index: u8) ->
     KdfContext::new().fixed_width(&key.digest().0).u8(index).len_prefixed(bearer.to_string().as_bytes())
 }
 
-/// A one-time key under which a node accepts the root key. The node signs it.
+/// A one-time public key with which a node receives the root key. The receiving node signs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OneTimeKey {
     pub lineage: Lineage,
-    /// The node that will open the root key.
+    /// The node that will receive and decrypt the root key.
     pub to: NodeId,
-    /// The seal epoch that both sides are in. A transfer from before a seal-all opens nothing.
+    /// The current seal epoch of both sender and receiver. So a transfer made before a seal-all cannot unseal a node afterwards.
     pub seal_epoch: u64,
-    /// Drawn by the sender of the root key, so that the signature is fresh.
+    /// A random value that the sender of the root key chooses, so that an old signature cannot be replayed.
     pub nonce: [u8; 32],
     pub public: KemPublic,
 }
@@ -102,7 +103,7 @@ impl RootKeyProver {
         self.number
     }
 
-    /// HMAC-SHA256 over the signed bytes of the one-time key under which the next root key may be sent.
+    /// Returns the proof: HMAC-SHA256 over the signed bytes of `key`. `key` is the one-time key for receiving the next root key.
     pub fn prove(&self, key: &OneTimeKey) -> [u8; 32] {
         crypto::hmac_sha256(&self.key, &[&key.signed_bytes()])
     }
@@ -113,7 +114,8 @@ impl RootKeyProver {
     }
 }
 
-/// Seals the root key to a verified one-time key: number u32, then the sealed box. None if the key is not a valid X-Wing key.
+/// Seals the root key to a verified one-time key. The result is the root key's number (u32), followed by the sealed box. Returns
+/// None if `key` is not a valid X-Wing key.
 pub fn seal_root_to_one_time_key(root: &RootKey, key: &OneTimeKey, drbg: &mut Drbg) -> Option<Vec<u8>> {
     let ctx = key.kdf_context(root.number());
     let sealed = kem::seal_to_public_key(

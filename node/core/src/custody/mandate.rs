@@ -1,10 +1,9 @@
-//! Mandates: the custodians let one node continue alone, with the state that it has, in the next generation. This is
-//! needed when most voters are lost for good, or when only a snapshot is left. Members that the mandate names stay as
+//! With a mandate, the custodians allow one node (the survivor) to begin the next generation alone, from the state that it has. This
+//! is needed when most voters are lost permanently, or when only a snapshot is left. Members that the mandate names stay as
 //! learners. All others are retired, and can only join again as new nodes.
 //!
-//! Each custodian signs with their share, which stays with them. The mandate is part of the config that begins the
-//! generation, together with the custodians record, so that it can be verified with the config chain alone. Unsealing
-//! the node still needs the shares themselves.
+//! Each custodian signs with their share, without sending the share. The config that begins the generation contains the mandate and
+//! the custodians record, so the config chain is enough to verify the mandate. Unsealing the node still needs the shares themselves.
 
 use crate::cluster::config_chain::ConfigChain;
 use crate::cluster::member_list::{ACTIVE_MEMBERS_MAX, Custodians, HOLDERS_MAX, Member, MemberRole};
@@ -22,8 +21,8 @@ use std::collections::BTreeSet;
 pub const MANDATE_MS: u64 = 3_600_000;
 
 const FORMAT: u16 = 1;
-/// Format of a mandate that names members that stay. It is written only from feature level 3 on, because a node that cannot read
-/// the mandate would not learn that it is retired.
+/// Format of a mandate that keeps other members as learners. It is written only at feature level 3 or higher, because an older node
+/// could not read the mandate, and so would not learn that it is retired.
 const FORMAT_WITH_OTHERS: u16 = 2;
 const SOURCE_SURVIVOR: u8 = 1;
 const SOURCE_RESTORED: u8 = 2;
@@ -35,9 +34,9 @@ pub const MANDATE_BYTES_MAX: usize = 64 << 10;
 /// The state that the node continues with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoverySource {
-    /// The state on its own disk, with the end of its log at the time of the request. Most voters are lost.
+    /// The state on the node's own disk, used when most voters are lost. The value is the end of its log when the mandate was requested.
     Survivor(SnapshotLogId),
-    /// A snapshot that was restored to an empty disk, by its id (SHA-256 of its header).
+    /// A snapshot that was restored to an empty disk. The value is the snapshot's id (SHA-256 of its header).
     Restored(Digest),
     /// Like `Restored`, but only to rehearse the restore: the cluster continues without this node.
     Rehearsed(Digest),
@@ -67,11 +66,11 @@ pub struct Mandate {
     pub lineage: Lineage,
     /// The generation that begins.
     pub generation: u64,
-    /// The node that continues, as a voter, with its identity key and its disk.
+    /// The node that continues as a voter. Its identity key and its disk are part of the mandate.
     pub survivor: Member,
     pub source: RecoverySource,
-    /// SHA-256 of the newest config that the node knew. The generation begins after that config, or after later ones in
-    /// the log that `source` names.
+    /// SHA-256 of the newest config that the node knew. The new generation begins after that config. If the log that `source` names
+    /// holds later configs, the generation begins after those instead.
     pub head: Digest,
     /// Makes every mandate unique.
     pub nonce: [u8; 16],
@@ -79,7 +78,7 @@ pub struct Mandate {
     pub expires: UnixMs,
     /// The caller that asked for the mandate.
     pub opener: Identity,
-    /// Other members that stay, as learners. None of them has more of the log than the survivor.
+    /// The other members that stay in the cluster, as learners. None of them has a log that is ahead of the survivor's log.
     pub stay: BTreeSet<NodeId>,
 }
 
@@ -142,17 +141,17 @@ impl Canonical for Mandate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedMandate {
     pub mandate: Mandate,
-    /// The custodians at that time. The config chain contains the hash of this record.
+    /// The custodians at the time when the mandate was signed. The config chain contains the hash of this record.
     pub custodians: Custodians,
-    /// In the order of their indices, each once.
+    /// The custodians' signatures, sorted by share index, without duplicates.
     pub consents: Vec<Consent>,
 }
 
 impl SignedMandate {
-    /// True if the newest config of the chain allows this mandate: it is for that cluster and its next generation,
-    /// names a recent config of the chain and a voter as survivor, and has enough signatures, all of them valid. No
-    /// generation can follow a rehearsal. Members can stay only if the survivor continues with its own log, not with a
-    /// snapshot.
+    /// True if this mandate may follow the newest config of the chain. The mandate must be for the same cluster and its next generation.
+    /// It must name a recent config of the chain, and a survivor with the voter role. It must have enough signatures, all of them valid.
+    /// A rehearsal can never be followed by another generation. Other members can stay only if the survivor continues from its own log
+    /// instead of a snapshot.
     pub fn is_valid_for_chain(&self, chain: &ConfigChain) -> bool {
         let Some(before) = chain.newest_config().map(|signed_config| &signed_config.config) else { return false };
         let mandate = &self.mandate;
@@ -190,7 +189,7 @@ impl Canonical for SignedMandate {
     }
 }
 
-/// A mandate that is being signed, on the node that asked for it. Holds no secret.
+/// A mandate that is still collecting signatures, kept on the node that requested it. It holds no secret.
 #[derive(Clone, Debug)]
 pub struct PendingMandate {
     signed: SignedMandate,
@@ -217,7 +216,7 @@ impl PendingMandate {
     /// Adds a signature. Returns the signed mandate once enough custodians have signed.
     ///
     /// # Errors
-    /// Why the signature does not count, and who holds the share. Nothing is changed then.
+    /// The error says why the signature was refused and who holds the share. A refused signature changes nothing.
     pub fn add_consent(
         &mut self,
         now: UnixMs,

@@ -2,8 +2,8 @@
 //! threshold. The old shares open the cluster until all new shares take effect at once, together with a new root key. That happens
 //! when every new holder has proven their share and a threshold of old holders has consented.
 //!
-//! Until then the new shares open nothing: their slot holds a root key that was thrown away. So an administrator who starts a
-//! resharing alone, and deals the shares to friends, gains nothing.
+//! Until then the new shares cannot open the cluster, because their slot holds only a random placeholder for the root key. So an
+//! administrator gains nothing by starting a resharing alone and dealing the shares to accomplices.
 
 use crate::cluster::config::ClusterConfig;
 use crate::cluster::config_chain::ConfigChain;
@@ -30,8 +30,8 @@ pub struct Resharing {
     pub generation: u64,
     /// The holders of the shares of the next epoch, with the digest and the proof key of each.
     pub next: Custodians,
-    /// The slot that these shares unlock. It holds a root key that was thrown away. When the new shares replace the old ones, it
-    /// joins the other slots and gets the real root key.
+    /// The slot that the new shares unlock. At first it holds a random placeholder for the root key. When the new shares replace the
+    /// old ones, this slot is added to the cluster's slots and gets the real root key.
     pub slot: KeySlot,
     /// Deadline, in cluster time.
     pub expires: UnixMs,
@@ -76,13 +76,14 @@ pub struct SignedResharing {
     pub resharing: Resharing,
     /// The custodians before the resharing. The config chain contains the hash of this record.
     pub custodians: Custodians,
-    /// In the order of their indices, each once.
+    /// The old custodians' signatures, sorted by share index, without duplicates.
     pub consents: Vec<Consent>,
 }
 
 impl SignedResharing {
-    /// True if the newest config allows this resharing, and `next` is the config that it is for: same cluster, generation and
-    /// region, the next share epoch, the next root key, and enough signatures, all of them valid.
+    /// True if this resharing authorizes `next` as the successor of the chain's newest config. The cluster, generation and region must
+    /// stay the same. The share epoch and the root key number must each advance by one. The resharing must have enough signatures, all
+    /// of them valid.
     pub fn authorizes_next_config(&self, chain: &ConfigChain, next: &ClusterConfig) -> bool {
         let Some(before) = chain.newest_config().map(|signed_config| &signed_config.config) else { return false };
         let Resharing { lineage, generation, next: after, .. } = &self.resharing;
@@ -103,7 +104,7 @@ impl SignedResharing {
     }
 }
 
-/// True if `after` may be the custodians of the next epoch.
+/// True if `after` has the same region as `before`, and the share epoch that follows it.
 fn is_next_epoch(after: &Custodians, before: &Custodians) -> bool {
     before.epoch.checked_add(1) == Some(after.epoch) && after.region == before.region
 }
@@ -123,7 +124,7 @@ impl Canonical for SignedResharing {
     }
 }
 
-/// A resharing in progress: the value of its record. Holds no secret.
+/// A resharing in progress, as stored in its record. It holds no secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingResharing {
     /// The resharing, with the old holders' signatures so far.
@@ -141,7 +142,7 @@ impl PendingResharing {
         &self.signed.resharing
     }
 
-    /// True if all signatures are there.
+    /// True if every new holder has proven their share, and a threshold of old holders has consented.
     pub fn has_all_proofs_and_enough_consents(&self) -> bool {
         let next = &self.resharing().next;
         let required = next.holders.len();

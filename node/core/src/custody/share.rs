@@ -1,8 +1,8 @@
-//! Shares of the unsealing secret U: dealt over GF(2^8), identified by a digest, proven by a signature. They are combined only if
-//! each one is the share that its holder received.
+//! Shares of the unsealing secret (U), dealt over GF(2^8). A digest identifies each share, and a signature proves possession of it.
+//! Shares are combined only after each has been checked against the share that its holder received.
 //!
-//! The library only computes shares: it returns Ok for too few, duplicate or forged ones. So threshold, distinctness, range and
-//! digests are checked here, before the library is called.
+//! The secret sharing library does no validation: it returns Ok for too few, duplicate or forged shares. So this module checks the
+//! threshold, duplicates, index range and digests before it calls the library.
 
 mod file;
 
@@ -24,9 +24,10 @@ use zeroize::Zeroizing;
 pub const THRESHOLD_MIN: u8 = 2;
 
 const PAYLOAD_FORMAT: u16 = 1;
-/// A share has one y for each byte of the secret.
+/// A share has one y coordinate for each byte of the secret.
 const Y_BYTES: usize = 32;
-/// Length of a payload without the region name. The fields are: format, lineage, length of the name, epoch, k, n, i, y.
+/// Length of a payload without the region name. The fields are: format, lineage, length of the name, epoch, threshold k, share
+/// count n, index i, and the y coordinates.
 const PAYLOAD_FIXED_BYTES: usize = 2 + 32 + 4 + 4 + 3 + Y_BYTES;
 
 /// Why shares were not dealt, accepted or combined. Contains the share's index, so that its bearer can be named.
@@ -38,11 +39,11 @@ pub enum ShareError {
         have: usize,
         need: usize,
     },
-    /// From another cluster, region, epoch, threshold or number of shares.
+    /// The share has a different cluster, region, epoch, threshold or share count than expected.
     Foreign(u8),
     /// No custodian holds a share with this index.
     Unheld(u8),
-    /// Not the share that was dealt under this index.
+    /// The share differs from the share that was dealt with this index.
     Forged(u8),
     Duplicate(u8),
 }
@@ -66,7 +67,7 @@ impl fmt::Display for ShareError {
 
 impl std::error::Error for ShareError {}
 
-/// Identifies a sharing. Its numbers are always valid: 2 <= k <= n <= 64.
+/// Identifies one set of shares. Its threshold k and share count n always satisfy 2 <= k <= n <= 64.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShareContext {
     lineage: Lineage,
@@ -99,7 +100,7 @@ impl ShareContext {
     pub fn region(&self) -> &Segment {
         &self.region
     }
-    /// From 1, incremented by refresh and rekey.
+    /// Returns the share epoch. It starts at 1, and is incremented by every refresh and rekey.
     pub fn epoch(&self) -> u32 {
         self.epoch
     }
@@ -118,7 +119,7 @@ impl ShareContext {
     }
 }
 
-/// One share: x and 32 y-bytes. Secret: no Debug, no Clone.
+/// One share: an x coordinate (its index) and 32 bytes of y coordinates. It is secret, so it implements neither Debug nor Clone.
 pub struct Share {
     context: ShareContext,
     index: u8,
@@ -126,7 +127,7 @@ pub struct Share {
 }
 
 impl Share {
-    /// `index` must be 1..=n.
+    /// Fails unless `index` is between 1 and the number of shares.
     pub fn new(context: ShareContext, index: u8, y: Secret32) -> Result<Self, ShareError> {
         if (1..=context.count).contains(&index) {
             Ok(Share { context, index, y })
@@ -139,24 +140,25 @@ impl Share {
         &self.context
     }
 
-    /// x: 1..=n.
+    /// Returns the share's index (its x coordinate), from 1 to the number of shares.
     pub fn index(&self) -> u8 {
         self.index
     }
 
-    /// d_i = SHA-256("claviger/v1/share" 00 ctx(lineage, region, epoch, k, n, i, y)). Public: y is 32 uniform bytes.
+    /// Returns the share's digest: d_i = SHA-256("claviger/v1/share" 00 ctx(lineage, region, epoch, k, n, i, y)). The digest can be
+    /// public, because y is 32 uniformly random bytes and cannot be guessed.
     pub fn digest(&self) -> Digest {
         let ctx = self.context.kdf_context(self.index);
         let (fields, rest) = ctx.as_slice().split_first().expect("a context starts with its field count");
         sha256_of_secret(&[label::SHARE.as_str().as_bytes(), &[0, fields + 1], rest, self.y.expose()])
     }
 
-    /// pk_i: a signature under it proves possession of the share.
+    /// Returns the share's public proof key (pk_i). A signature that this key verifies proves possession of the share.
     pub fn public_proof_key(&self) -> VerifyingKey {
         self.signing_key().public_key()
     }
 
-    /// Proves possession: signs a challenge that the verifier drew.
+    /// Proves possession of the share by signing a challenge from the verifier.
     pub fn sign_challenge(&self, challenge: &[u8]) -> Signature {
         crypto::sign(&self.signing_key(), &proof_signed_bytes(challenge))
     }
@@ -218,9 +220,10 @@ fn proof_signed_bytes(challenge: &[u8]) -> Vec<u8> {
     [label::SHARE_PROOF.as_str().as_bytes(), &[0], ctx.as_slice()].concat()
 }
 
-/// Deals a secret into the shares 1..=n of a sharing. Any k of them restore it; fewer reveal nothing about it.
+/// Splits a secret into the n shares that `context` describes. Any k shares (the threshold) restore the secret; fewer reveal nothing.
 ///
-/// For each byte of the secret, in order, the coefficients a_1 to a_(k-1) are the low bytes of the next k-1 u32 of `drbg`.
+/// Each byte of the secret, in order, gets its own polynomial. Its coefficients a_1 to a_(k-1) are the low bytes of the next k-1
+/// u32 values from `drbg`.
 pub fn deal(secret: &Secret32, context: &ShareContext, drbg: &mut Drbg) -> Vec<Share> {
     // The library leaves the polynomial of the last byte in freed memory. Append a zero byte, so that this polynomial reveals
     // nothing.
@@ -236,7 +239,7 @@ pub fn deal(secret: &Secret32, context: &ShareContext, drbg: &mut Drbg) -> Vec<S
     Zeroizing::new(dealt).iter().map(|bytes| share_from_library_bytes(context, bytes)).collect()
 }
 
-/// A share as the library returns it: x, the y-bytes, and the y of the extra byte.
+/// Converts a share from the library's layout: x, the 32 y bytes, and one more y for the zero byte that `deal` appended.
 fn share_from_library_bytes(context: &ShareContext, bytes: &[u8]) -> Share {
     let (x, y) = bytes.split_first().expect("a share starts with its x");
     let y = Secret32::copy_from(&y[..Y_BYTES]).expect("a share has a y for every byte");
@@ -260,7 +263,7 @@ pub fn combine(shares: &[Share], context: &ShareContext, holders: &[ShareHolder]
     Ok(interpolate(&shares[..need]))
 }
 
-/// The value of the polynomials at 0. The shares must have been checked.
+/// Recovers the secret by evaluating the polynomials at 0. The caller must have checked the shares.
 pub(crate) fn interpolate(shares: &[Share]) -> Secret32 {
     let points = shares.iter().map(|s| [&[s.index], s.y.expose().as_slice()].concat()).collect::<Vec<_>>();
     let points = Zeroizing::new(points);

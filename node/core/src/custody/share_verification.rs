@@ -10,7 +10,7 @@ use crate::time::UnixMs;
 
 const FORMAT: u16 = 1;
 const DOMAIN: &[u8] = b"claviger/v1/rehearsal\0";
-/// How far the time that a custodian signs may differ from cluster time, in milliseconds.
+/// Maximum difference between the timestamp in a custodian's proof and cluster time, in milliseconds.
 pub const PROOF_TIME_SKEW_MS_MAX: u64 = 600_000;
 
 /// The digest that a custodian signs with their share: it binds the cluster, the sharing and the time.
@@ -19,14 +19,14 @@ pub fn digest_to_sign(lineage: &Lineage, custodians: &Custodians, time: UnixMs) 
     sha256(&[DOMAIN, &lineage.0, &sharing.0, &time.0.to_be_bytes()])
 }
 
-/// When the shares of one sharing were last proven: the value of its record.
+/// The stored record of when each share of one sharing was last proven.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShareVerification {
     pub epoch: u32,
     /// True if keys may be created although some shares were never proven. The init request can ask for that.
     pub allow_unverified_shares: bool,
-    /// When each share was last proven, in the order of the indices: by a share verification, in an unseal ceremony, or when it
-    /// was new. A missing share was never proven.
+    /// When each share was last proven, sorted by share index. A share is proven by a share verification, by an unseal ceremony, or when
+    /// it is newly dealt and accepted. A share without an entry was never proven.
     pub shares: Vec<ConsentArrival>,
 }
 

@@ -22,7 +22,7 @@ use std::fmt;
 const FORMAT: u16 = 1;
 const DOMAIN: &[u8] = b"claviger/v1/transcript\0";
 const FILE_MAGIC: &[u8] = b"claviger transcripts\0";
-/// A cluster keeps this many transcripts: the newest.
+/// Maximum number of transcripts that a cluster keeps. It keeps the newest ones.
 pub const TRANSCRIPTS_MAX: usize = 64;
 /// The share epoch of a new cluster.
 const FIRST_EPOCH: u32 = 1;
@@ -32,11 +32,11 @@ const CONFIGS_MAX: usize = 1 << 20;
 /// A share that was offered to a ceremony.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PresentedShare {
-    /// x of the share. Its holder offered it.
+    /// The share's index (its x coordinate). The share was offered by its holder.
     pub index: u8,
-    /// By the host's clock.
+    /// When the share was offered, by the host's clock.
     pub time: UnixMs,
-    /// The signatures with the share, and with its holder's own key.
+    /// Two signatures: one made with the share, and one made with its holder's own key.
     pub possession: PossessionProof,
 }
 
@@ -55,16 +55,16 @@ impl Canonical for PresentedShare {
 pub struct Transcript {
     /// The ceremony's key and purpose, signed by its host.
     pub ceremony: SignedCeremonyKey,
-    /// The custodians at that time. The ceremony's key contains the hash of this record.
+    /// The custodians at the time of the ceremony. The ceremony's key contains the hash of this record.
     pub custodians: Custodians,
     /// In the order of arrival.
     pub shares: Vec<PresentedShare>,
-    /// By the host's identity key, over everything else.
+    /// A signature over all other fields, made with the host's identity key.
     pub signature: Signature,
 }
 
 impl Transcript {
-    /// `host` is the identity key of the node that hosted the ceremony.
+    /// Builds and signs a transcript. `host` is the identity key of the node that hosted the ceremony.
     pub fn sign(
         ceremony: SignedCeremonyKey,
         custodians: Custodians,
@@ -94,8 +94,8 @@ impl Transcript {
             .collect()
     }
 
-    /// True if the transcript is valid: the chain had these custodians in that seal epoch, the host is in the member list and has
-    /// signed, and a threshold of custodians has proven their shares to this ceremony.
+    /// True if the transcript is valid. The config chain must name these custodians for the ceremony's seal epoch. The host must be in
+    /// the member list and must have signed. A threshold of custodians must have proven their shares to this ceremony.
     pub fn is_valid(&self, chain: &ConfigChain, configs: &[SignedConfig]) -> bool {
         let key = &self.ceremony.key;
         let custodians = sha256(&[&self.custodians.to_bytes()]);
@@ -190,7 +190,7 @@ pub struct TranscriptFile {
     pub duties: String,
 }
 
-/// An action of custodians that is proven by their signatures.
+/// An action that custodians took, as proven by their signatures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CustodianAction {
     /// They opened the cluster.
@@ -212,9 +212,9 @@ pub enum CustodianAction {
     /// They signed a mandate, so that a node could continue without a majority.
     Recovered {
         node: NodeId,
-        /// Members that stayed with the node.
+        /// The members that stayed in the cluster with the surviving node.
         stay: BTreeSet<NodeId>,
-        /// The generation that it began.
+        /// The generation that the surviving node began.
         generation: u64,
         /// The caller that asked for the mandate.
         opener: Identity,
@@ -240,7 +240,7 @@ pub struct VerifiedTranscripts {
     pub unproven: Vec<CeremonyId>,
 }
 
-/// A file proves nothing: its config chain is broken, or belongs to another cluster.
+/// The error for a transcript file whose config chain is broken or belongs to another cluster. Such a file proves nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvalidConfigChain;
 
@@ -310,13 +310,13 @@ impl TranscriptFile {
         from_resharings.chain(from_transcripts).find(|custodians| custodians.epoch == epoch && is_in_chain(custodians))
     }
 
-    /// All custodians, past and present, who have not signed this text.
+    /// Returns all past and present custodians who have not signed the duties text in this file.
     pub fn custodians_without_signed_duties(&self) -> Vec<Identity> {
         let all = self.custodians_by_epoch().into_iter().flat_map(|epoch_custodians| epoch_custodians.custodians);
         all.filter(|keys| !keys.has_signed_duties(&self.duties)).map(|keys| keys.identity.clone()).collect()
     }
 
-    /// None if the config chain is broken, or belongs to another cluster.
+    /// Verifies and returns the file's config chain. Returns None if the chain is broken or belongs to another cluster.
     fn verify_chain(&self, lineage: &Lineage) -> Option<ConfigChain> {
         let chain = ConfigChain::verify_from_genesis(
             self.signed_genesis.clone(),
@@ -364,7 +364,7 @@ fn period_start(expires: UnixMs, lasts_ms: u64) -> UnixMs {
     UnixMs(expires.0.saturating_sub(lasts_ms))
 }
 
-/// The action that custodians have consented to in a config, if any.
+/// Returns the resharing or recovery that custodians authorized in this config, if there is one.
 fn resharing_or_recovery_in_config(config: &ClusterConfig) -> Option<ProvenAction> {
     let (time, action, custodians, consents) = match (&config.resharing, &config.mandate) {
         (Some(signed), _) => {

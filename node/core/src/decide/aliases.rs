@@ -19,7 +19,7 @@ use crate::policy::{Action, CreateAlias, DeleteAlias, ListAliases, Permit, Updat
 use crate::record::{Collection, Table, TenantTag};
 use std::collections::BTreeMap;
 
-/// The alias's record, even if its key is destroyed.
+/// Reads the alias's record. Returns the record even if the key that the alias points to is destroyed.
 pub fn read_alias(txn_ctx: &TxnContext<'_>, name: &AliasName) -> Result<Option<AliasRecord>, InternalError> {
     let record_key = txn_ctx.keyring.alias_record_key(name);
     match txn_ctx.encrypted_records().read_and_decrypt::<AliasRecord>(txn_ctx.view, &record_key)? {
@@ -38,8 +38,9 @@ fn has_had_aliases(txn_ctx: &TxnContext<'_>, tenant: TenantTag) -> bool {
 
 /// Adds a precondition to the creation of a key: no alias has the key's name.
 ///
-/// Nodes below feature level 8 cannot read a precondition on an alias, so it is added only once the tenant has had an alias. This
-/// is safe: every new key has a precondition on the tenant's policy, and creating the first alias rewrites that record.
+/// Nodes below feature level 8 cannot read a precondition on an alias, so the precondition is added only if the tenant has ever had
+/// an alias. A concurrent first alias is still detected: creating it rewrites the tenant's policy record, and every new key has a
+/// precondition on that record.
 pub(super) fn reserve_name_for_key<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -55,7 +56,7 @@ pub(super) fn reserve_name_for_key<A: Action<On = KeyName>>(
     let record_key = txn_ctx.keyring.alias_record_key(&name);
     let is_released = release_name(txn_ctx, draft, &name, drbg)?;
 
-    // If an alias once had this name, its callers will now reach the new key.
+    // If an alias once had this name, programs that still use the alias would now reach the new key.
     let was_alias =
         is_released || draft.require_unchanged(&txn_ctx.keyring.former_name_record_key(&name.to_string())) > 0;
     if was_alias && !permit.may_redirect_here() {
@@ -104,7 +105,7 @@ fn remove_from_target(
     write_annotations(txn_ctx, draft, &alias.target(), &annotations, drbg)
 }
 
-/// Writes the alias, and lists it in the annotations of its key. Returns that key.
+/// Writes the alias, and adds it to the annotations of the key that it points to. Returns that key.
 fn write_alias<A: Action<On = Segment>>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -159,11 +160,11 @@ pub fn create_alias(
 
     let policy = read_tenant_policy(txn_ctx, &name.tenant)?;
     if !has_had_aliases(txn_ctx, txn_ctx.keyring.tenant_tag(&name.tenant)) {
-        // See `reserve_name_for_key`.
+        // Rewrite the unchanged policy, so that a concurrent key creation fails its precondition: see `reserve_name_for_key`.
         draft.put_sealed(txn_ctx.keyring.tenant_policy_record_key(&name.tenant), &policy.to_bytes(), drbg);
     } else if policy.keys_max > 0 {
-        // The audit log needs the names of deleted aliases forever, but a tenant with a quota must not grow without bound. Half of
-        // the limit on names is reserved for grants.
+        // Count alias names against the tenant's name limit. The names of deleted aliases are kept forever for the audit log, and a tenant
+        // with a quota must not grow without bound. Half of the limit is reserved for grants.
         let is_new = txn_ctx.view.version(&txn_ctx.keyring.former_name_record_key(&name.to_string())) == 0;
         if is_new && policy.granted_names >= GRANTED_NAMES_MAX / 2 {
             let limit = "this tenant has too many alias names (the limit is 32,768, including deleted ones); reuse the \
@@ -228,7 +229,7 @@ pub fn update_alias(
     Ok(draft.finish_into_decision(metadata, &alias.to_bytes(), alias, drbg))
 }
 
-/// The outcome is the deleted alias.
+/// Deletes an alias. The outcome is the record of the deleted alias.
 pub fn delete_alias(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<DeleteAlias>,

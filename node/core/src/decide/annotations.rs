@@ -11,7 +11,7 @@ use crate::keys::key::KeyRecord;
 use crate::name::KeyName;
 use crate::policy::{CreateKeyWithOptions, Permit, UpdateKeyAnnotations};
 
-/// Empty for a key that has none.
+/// Reads a key's annotations. Returns empty annotations if the key has none.
 pub fn read_annotations(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<KeyAnnotations, InternalError> {
     let found =
         txn_ctx.encrypted_records().read_and_decrypt(txn_ctx.view, &txn_ctx.keyring.annotations_record_key(name))?;

@@ -33,15 +33,15 @@ use crate::txn::{Precondition, Txn, WRITES_MAX};
 
 /// How long a call waits for approvals, in milliseconds of cluster time.
 pub const APPROVAL_MS: u64 = 24 * 60 * 60 * 1_000;
-/// How long an approved call is kept after its execution, in milliseconds of cluster time, and the maximum number of such calls.
+/// An executed call is kept for up to `DONE_MS` milliseconds of cluster time. Only the newest `DONE_MAX` executed calls are kept.
 const DONE_MS: u64 = 90 * APPROVAL_MS;
 const DONE_MAX: usize = 256;
 /// Maximum number of calls that wait for approval at the same time.
 const WAITING_MAX: usize = 512;
-/// Enough for 128 new service accounts, each with a grant and a credential.
+/// Maximum number of waiting calls per cluster administrator. It allows 128 new service accounts, each with a grant and a credential.
 const WAITING_OF_ADMINISTRATOR_MAX: usize = 256;
-/// Limits for requesters who are not cluster administrators: one per requester, and one for all of them together. The second limit
-/// is needed because one team can have any number of requesters.
+/// Limits on the waiting calls of requesters who are not cluster administrators. The first limit applies to each requester, and the
+/// second to all of them together. The second limit is needed because one team can have any number of requesters.
 const WAITING_OF_OTHER_MAX: usize = 16;
 const WAITING_OF_ALL_OTHERS_MAX: usize = 192;
 
@@ -100,22 +100,23 @@ pub fn enforce_approvals_and_confirmation<T>(
     drbg: &mut Drbg,
 ) -> Result<ApprovalVerdict<T>, Error> {
     let sets_policy = decision.txn.puts.iter().any(|put| put.key == POLICY_KEY());
-    // Custodians sign a resharing with their shares, without a request id. Only an administrator's call on their behalf
-    // has one.
+    // Detect an administrator who consents to a resharing on behalf of the holders. Only such a call has a request id: custodians
+    // who sign with their own shares send none.
     let for_holders = request.operation == Operation::ConsentToResharing && request.idempotency_key.is_some();
     if request.operation.safeguard() == Safeguard::Unguarded && !sets_policy && !for_holders {
-        // A lost security key must not block the dealing of new shares. The exception is a call that discards the shares of an
-        // earlier resharing, because they may be the last shares that can open the cluster.
+        // Dealing new shares normally needs no security key, so that a lost security key cannot block it. But it does need one if it
+        // discards the shares of an earlier resharing, because those may be the last shares that can open the cluster.
         let discards_shares =
             request.operation == Operation::BeginResharing && pending_or_agreed_resharing(txn_ctx)?.is_some();
-        // `RemoveGrants` never waits for approval. But removing `administer` also removes that person's security keys.
+        // `RemoveGrants` never waits for approval. It still needs a security key confirmation if it removes a person's security keys,
+        // which happens when it removes their `administer` right.
         if discards_shares || decision.txn.puts.iter().any(|put| put.key == SecurityKeys::record_key()) {
             check_security_key_confirmation(txn_ctx, request)?;
         }
         return Ok(ApprovalVerdict::Proceed(decision));
     }
 
-    // Members below that level cannot read a precondition on this table.
+    // Nodes below this feature level cannot read a precondition on the security keys table.
     if FeatureLevel::from_view(txn_ctx.view) >= FeatureLevel::SECURITY_KEYS {
         add_precondition(&mut decision.txn, record_unchanged_precondition(txn_ctx, SecurityKeys::record_key()));
     }
@@ -186,7 +187,7 @@ fn find_pending_by_call(
     Ok(None)
 }
 
-/// The pending approval of that number, if it can still be approved.
+/// Finds the pending approval with this number. Ignores it if it can no longer be approved.
 fn find_pending_by_id(
     txn_ctx: &TxnContext<'_>,
     holders: &Custodians,
@@ -246,7 +247,7 @@ fn is_valid_approval(
 }
 
 struct NewApproval {
-    /// Stores the call as a pending approval.
+    /// The transaction that stores the call as a pending approval.
     txn: Txn,
     number: RequestId,
 }
@@ -296,7 +297,8 @@ fn create_pending_approval(
     Ok(NewApproval { txn, number })
 }
 
-/// Never drops a waiting request to make room, because its requester has already given the request number to the custodians.
+/// Fails if too many requests are waiting. A waiting request is never dropped to make room, because its requester has already given
+/// the request number to the custodians.
 fn check_room_for_request(txn_ctx: &TxnContext<'_>, holders: &Custodians, requester: &SpiffeId) -> Result<(), Error> {
     let mut waiting = 0;
     let mut of_requester = 0;
@@ -332,8 +334,8 @@ pub struct ApproveRequestRequest {
 /// number of approvals that it needs.
 ///
 /// # Errors
-/// `NotFound` if no such call is waiting; `OwnRequest`; `BadRequest` if the signature is not the custodian's, or is
-/// over other data.
+/// `NotFound` if no such call is waiting; `OwnRequest`; `BadRequest` if the custodian did not make the signature, or signed
+/// different data.
 pub fn add_custodian_approval(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ApproveRequest>,
@@ -394,8 +396,8 @@ pub fn withdraw_pending_approval(
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
 
-/// A decision that changes nothing. Pass it to [`enforce_approvals_and_confirmation`] to learn whether a call needs approvals, before the
-/// costly work for the real decision.
+/// Returns a decision that changes nothing. Pass it to [`enforce_approvals_and_confirmation`] to learn whether a call needs
+/// approvals before you do the expensive work for the real decision.
 pub fn empty_decision<A: Action>(txn_ctx: &TxnContext<'_>, permit: &Permit<A>, drbg: &mut Drbg) -> Decision<()> {
     TxnDraft::from_permit(txn_ctx, permit).finish_into_decision(TxnMetadata::default(), &[], (), drbg)
 }
@@ -437,7 +439,7 @@ pub fn set_approval_policy(
 /// One page of pending approvals, and of calls that were carried out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApprovalListPage {
-    /// None: no call needs approvals.
+    /// The approval policy, or None if the cluster has none.
     pub policy: Option<ApprovalPolicy>,
     /// Each call with the number of approvals that it needs, or None if it can no longer be executed. For a waiting call, only the
     /// valid approvals are listed.
@@ -446,7 +448,7 @@ pub struct ApprovalListPage {
     pub next: Option<[u8; 32]>,
 }
 
-/// Up to `limit` pending approvals and calls that were carried out, after `after`.
+/// Lists up to `limit` pending approvals and executed calls, starting after the cursor `after`.
 pub fn list_approvals(
     txn_ctx: &TxnContext<'_>,
     after: Option<[u8; 32]>,

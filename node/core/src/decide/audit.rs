@@ -1,4 +1,4 @@
-//! Audit data in the ledger: signed heads of audit logs, and audit records that travelled in transactions.
+//! Audit data in the ledger: the signed heads of audit logs, and the audit records that transactions wrote.
 
 use super::TxnContext;
 use super::draft::build_background_txn;
@@ -36,8 +36,8 @@ pub fn store_head_and_delete_closed_records(
     build_background_txn(txn_ctx, Vec::new(), head.map(put).into_iter().collect(), deletes.into_iter().collect(), drbg)
 }
 
-/// Returns up to `limit` audit records that transactions wrote, after the tag `after`, in canonical bytes. A node copies its own
-/// records and the records of retired nodes to its audit log. One unreadable record does not hide the others.
+/// Returns up to `limit` audit records that transactions wrote, in canonical bytes, starting after the tag `after`. A node calls
+/// this to copy its own records and those of retired nodes to its audit log. An unreadable record does not hide the other records.
 pub fn read_audit_records_in_ledger(
     txn_ctx: &TxnContext<'_>,
     after: Option<[u8; 32]>,

@@ -1,4 +1,4 @@
-//! What the cluster knows about its backups: the newest one that a caller has confirmed, and what that backup lacks.
+//! Tracks the newest backup that a caller has confirmed, and which later changes are missing from that backup.
 
 use super::TxnContext;
 use super::custody::root_key::slots_collection;
@@ -24,7 +24,7 @@ const FORMAT: u16 = 1;
 pub struct BackupPoint {
     pub generation: u64,
     pub revision: Revision,
-    /// 0 in a cluster without custodians.
+    /// The epoch of the shares that open the backup. It is 0 in a cluster without custodians.
     pub share_epoch: u32,
 }
 
@@ -33,7 +33,7 @@ impl BackupPoint {
         RecordKey::from_number(Table::Proven, 1)
     }
 
-    /// Fails if this generation cannot have had the backup's state. `revision` is the revision of `view`.
+    /// Fails if the backup's state cannot be part of the current generation's history. `revision` is the revision of `view`.
     pub fn check_against_history(&self, view: &dyn RecordView, revision: Revision) -> Result<(), Error> {
         // A backup of an earlier generation may hold changes that a recovery has discarded.
         if newest_config(view)?.is_none_or(|(newest, _)| newest.config.generation != self.generation) {
@@ -71,7 +71,7 @@ impl Canonical for BackupPoint {
 /// A problem that a backup program found in its destination. It is written to the audit log, so that `doctor` can report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackupProblem {
-    /// A backup holds changes that the cluster's history lacks, for example because old disks came back.
+    /// A backup holds changes that are missing from the cluster's history, for example because nodes were started from old disks.
     LostChanges,
     EarlierBackupsGone,
 }
@@ -91,7 +91,7 @@ fn read_share_epoch(view: &dyn RecordView) -> Result<ShareEpoch, InternalError> 
         .unwrap_or_default())
 }
 
-/// Reading this needs no key, so it also works on a sealed node.
+/// Shows which changes the newest confirmed backup covers. Computing this needs no key, so it also works on a sealed node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackupCoverage {
     pub confirmed: Option<BackupPoint>,
@@ -105,7 +105,8 @@ pub struct BackupCoverage {
 impl BackupCoverage {
     pub fn from_view(view: &dyn RecordView) -> Result<BackupCoverage, InternalError> {
         let material_revision = match view.collection_version(&Collection::NEW_MATERIAL) {
-            // All key material was added before feature level 9. Use the last change of its collection as an upper bound.
+            // No key material was added since the cluster reached feature level 9, so the exact revision is unknown. Use the last change
+            // of the material collection as an upper bound.
             0 => {
                 let last_change = view.collection_version(&RecordKey::singleton(Table::Material).collection());
                 last_change.min(view.version(&FeatureLevel::record_key()))
@@ -133,7 +134,7 @@ impl BackupCoverage {
         self.confirmed.is_none_or(|backup| backup.revision < self.slots_revision)
     }
 
-    /// Returns the newest revision that can be restored with the current shares, or 0 if they open no confirmed backup.
+    /// Returns the revision of the confirmed backup. Returns 0 if there is no confirmed backup that the current shares can open.
     pub fn restorable_revision(&self) -> Revision {
         self.confirmed
             .filter(|backup| backup.share_epoch == self.share_epoch)

@@ -50,12 +50,12 @@ pub fn read_credential(
     encrypted_records.read_and_decrypt(view, &encrypted_records.keyring.credential_record_key(id))
 }
 
-/// The node generates the secret, because custodians and auditors can read a request that waits for approval. The stored outcome
-/// contains only the credential's id.
+/// Creates a credential. The node generates the secret instead of taking it from the request, because custodians and auditors can
+/// read a request that waits for approval. The stored outcome contains only the credential's id.
 ///
 /// # Errors
-/// `AlreadyExists` for a subject that has a credential with these claims; `FailedPrecondition` for an unknown issuer, or an identity that needs a
-/// certificate; `TooMany`.
+/// `AlreadyExists` if the subject already has a credential with these claims; `FailedPrecondition` for an unknown issuer, or for an
+/// identity that needs a certificate; `TooMany`.
 pub fn create_credential(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<CreateCredential>,
@@ -105,7 +105,8 @@ pub fn create_credential(
     }
 
     let created = txn_ctx.display_time();
-    // Nodes check the expiry against their own clocks. If all clocks jump, cluster time follows only after a day.
+    // Prefer the node's clock, because nodes check the expiry against their own clocks. If all clocks jump, cluster time takes a day
+    // to follow them.
     let lifetime_start = if txn_ctx.clock_confirmed { txn_ctx.clock } else { created };
     let credential = Credential {
         id,
@@ -124,7 +125,8 @@ pub fn create_credential(
     Ok(draft.finish_into_decision(metadata, &id.0, id, drbg))
 }
 
-/// Custodians do not see this setting when they approve. That is safe, because a login never outlives its access key.
+/// Validates the login lifetime. Custodians do not see this setting when they approve a credential. That is safe, because a login
+/// never outlives its access key.
 fn check_login_lifetime(txn_ctx: &TxnContext<'_>, new: &NewCredential) -> Result<(), InvalidRequest> {
     let Some(lifetime_ms) = new.login_lifetime_ms else { return Ok(()) };
     if new.subject.is_some() {
@@ -136,7 +138,8 @@ fn check_login_lifetime(txn_ctx: &TxnContext<'_>, new: &NewCredential) -> Result
     txn_ctx.require_feature_level(FeatureLevel::LOGIN_LIFETIMES)
 }
 
-/// Returns a free id for another credential of this subject. The precondition on all credentials covers these reads.
+/// Returns a free id for another credential of this subject. These reads need no preconditions of their own, because the transaction
+/// has a precondition on the whole credentials collection.
 fn find_free_slot(txn_ctx: &TxnContext<'_>, subject: &Subject) -> Result<CredentialId, Error> {
     let mut free = None;
     for slot in 0..SUBJECT_SLOTS {
@@ -155,7 +158,8 @@ fn find_free_slot(txn_ctx: &TxnContext<'_>, subject: &Subject) -> Result<Credent
     ))?)
 }
 
-/// This check only gives an early error, so it needs no precondition: `authorize` always refuses the tokens of such identities.
+/// Fails if the identity must use a certificate. This check only reports the problem early, so it needs no precondition: `authorize`
+/// always refuses the tokens of such identities.
 fn check_may_hold_credential(txn_ctx: &TxnContext<'_>, id: &SpiffeId) -> Result<(), Error> {
     let Some(identity) = id.as_identity() else { return Ok(()) };
     if identity.kind != IdentityKind::Service {
@@ -195,7 +199,7 @@ pub fn delete_credential(
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
 
-/// Up to `limit` credentials after `after`, each with its last use.
+/// Lists up to `limit` credentials, each with its last use, starting after the cursor `after`.
 pub fn list_credentials(
     txn_ctx: &TxnContext<'_>,
     after: Option<[u8; 32]>,
@@ -218,7 +222,7 @@ fn read_credential_use(txn_ctx: &TxnContext<'_>, id: &CredentialId) -> Result<Op
     Ok(txn_ctx.encrypted_records().read_and_decrypt(txn_ctx.view, &record_key)?.map(|(day, _)| day))
 }
 
-/// Skips deleted credentials. Returns None if the records already contain all of these uses.
+/// Stores the days on which credentials were last used, and skips deleted credentials. Returns None if all uses are already stored.
 pub fn store_credential_uses(
     txn_ctx: &TxnContext<'_>,
     uses: &CredentialUses,

@@ -9,8 +9,8 @@ use crate::policy::{Action, Caller, Operation, Permit};
 use crate::record::{RecordKey, Table, Version};
 use crate::txn::{Effect, Precondition, Put, Txn};
 
-/// A transaction without a caller, for background work. It has a precondition for every record that it writes, at the
-/// version in the view.
+/// Builds a transaction for background work, which has no caller. For every record that it writes, a precondition requires that
+/// the record still has the version seen in the view.
 pub(crate) fn build_background_txn(
     txn_ctx: &TxnContext<'_>,
     mut preconditions: Vec<Precondition>,
@@ -37,8 +37,8 @@ pub(crate) fn build_background_txn(
     }
 }
 
-/// A transaction with sealed records, or with a new keyring, is accepted only while the keyring that it was made with is current.
-/// The transaction may wait a long time before it is signed, and a newer keyring may no longer have its barrier term.
+/// Returns a precondition that the keyring is unchanged, if the transaction writes sealed records or a new keyring. The transaction
+/// may wait a long time before it is signed. By then, a newer keyring may no longer have the barrier term that sealed its records.
 fn keyring_precondition(txn_ctx: &TxnContext<'_>, puts: &[Put]) -> Option<Precondition> {
     let uses_keyring = puts.iter().any(|put| put.key.table.is_sealed() || put.key.table == Table::Keyring);
     uses_keyring.then(|| Precondition::Exact(RecordKey::singleton(Table::Keyring), txn_ctx.keyring_version))
@@ -53,7 +53,7 @@ pub(crate) struct TxnDraft<'d, 'a> {
     preconditions: Vec<Precondition>,
     puts: Vec<Put>,
     deletes: Vec<RecordKey>,
-    /// See [`Decision::changes_nothing`]. Each record that was compared needs a precondition.
+    /// See [`Decision::changes_nothing`]. If you set this, add a precondition for each record that you compared to reach that conclusion.
     pub changes_nothing: bool,
 }
 
@@ -65,7 +65,7 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
         TxnDraft { caller, preconditions, ..TxnDraft::for_scheduled_change(txn_ctx, A::OPERATION) }
     }
 
-    /// For a change that a schedule asks for.
+    /// Starts a draft for a scheduled change, which has no caller.
     pub fn for_scheduled_change(txn_ctx: &'d TxnContext<'a>, operation: Operation) -> Self {
         TxnDraft {
             txn_ctx,
@@ -78,7 +78,7 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
         }
     }
 
-    /// Adds the precondition that this record, or its absence, is unchanged.
+    /// Adds a precondition that this record keeps its current version. If the record does not exist, it must stay absent.
     pub fn require_unchanged(&mut self, key: &RecordKey) -> Version {
         let version = self.txn_ctx.view.version(key);
         self.add_precondition(Precondition::Exact(*key, version));

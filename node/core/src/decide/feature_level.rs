@@ -11,8 +11,9 @@ use crate::feature_level::FeatureLevel;
 use crate::record::{RecordKey, Table};
 use crate::txn::{Precondition, Put, Txn};
 
-/// Raises the level to `to`, which every member in the member list of `member_list_epoch` supports. None if the cluster
-/// has that level already, or if the member list has changed: a new member may not support it.
+/// Raises the feature level to `to`. Every member in the member list of epoch `member_list_epoch` must support that level. Returns
+/// None if the cluster already has the level. Also returns None if the member list has changed, because a new member may not
+/// support the level.
 ///
 /// When the cluster reaches the level that adds credentials, the approval policy is extended to cover them.
 pub fn raise_feature_level(

@@ -18,9 +18,9 @@ use crate::policy::{
 use crate::record::{Collection, Table, TenantTag};
 use crate::spiffe::Grantee;
 
-/// Maximum number of a grantee's grants that one tenant's administrators may add. The rest is left for other tenants.
+/// Maximum number of grants that one tenant's administrators may give to one grantee. The limit leaves room for other tenants' grants.
 const GRANTS_OF_TENANT_MAX: usize = GRANTS_MAX / 4;
-/// Longest grant in an answer, in bytes: the names of a tenant and a key, and their encoding.
+/// Maximum size of one grant in a response, in bytes. It covers a tenant name, a key name, and their encoding overhead.
 pub(super) const GRANT_BYTES_MAX: usize = 228;
 /// Maximum number of records that are read for one page. Most of them may belong to other tenants.
 const RECORDS_READ_MAX: usize = 2_048;
@@ -37,14 +37,14 @@ pub(super) const ROLE_FOR_WORKLOAD: InvalidRequest = InvalidRequest::BadRequest(
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GrantChange {
     pub grantee: Grantee,
-    /// 1 to [`GRANTS_MAX`], each resource once.
+    /// From 1 to [`GRANTS_MAX`] grants. Each resource may appear only once.
     pub grants: Vec<KeyGrant>,
 }
 
-/// The outcome is the grantee's grants in the tenant after the change. The list may be empty.
+/// Adds grants. The outcome lists the grantee's grants in the tenant after the change, and may be empty.
 ///
 /// # Errors
-/// `Denied` if a tenant administrator names `administer`; `BadRequest`, `RolesExclude`, `TooMany`, `FailedPrecondition`.
+/// `Denied` if a tenant administrator tries to grant `administer`; `BadRequest`, `RolesExclude`, `TooMany`, `FailedPrecondition`.
 pub fn add_grants(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<AddGrants>,
@@ -81,10 +81,10 @@ pub fn add_grants(
     write_and_finish(txn_ctx, draft, &permit, &before, after, metadata, drbg)
 }
 
-/// Skips rights that the grantee does not have. The outcome is as for [`add_grants`].
+/// Removes grants, and ignores rights that the grantee does not have. The outcome is the same as for [`add_grants`].
 ///
 /// # Errors
-/// `Denied` if a tenant administrator names `administer`; `BadRequest`.
+/// `Denied` if a tenant administrator tries to remove `administer`; `BadRequest`.
 pub fn remove_grants(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RemoveGrants>,
@@ -148,9 +148,10 @@ fn write_and_finish<A: Action<On = Segment>>(
     Ok(draft.finish_into_decision(metadata, &outcome.to_bytes(), outcome, drbg))
 }
 
-/// Stops one team from giving object rights to another team's KMIP clients. A KMIP client that names no tenant works in the only
-/// tenant where it has rights to objects. If the client already has such a tenant, a second one would break the client. If it has
-/// none yet, the granting tenant would receive the client's keys. A grant to a pattern could do this to all future clients at once.
+/// Stops one team from giving object rights to another team's KMIP clients. A KMIP client that names no tenant uses the one tenant
+/// in which it has object rights. If the client already has such a tenant, rights in a second tenant would break the client. If the
+/// client has no such tenant yet, it would store its keys in the granting tenant. A grant to a pattern could capture the keys of
+/// all future clients in this way.
 fn check_team_may_give_objects(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -218,7 +219,7 @@ pub fn list_grants(
     Ok(GrantList { records, next: after })
 }
 
-/// The grants of one grantee, and then those of the patterns that cover it.
+/// Lists the grantee's own grants, followed by the grants of the patterns that match the grantee.
 pub fn list_grants_of_grantee(
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<ListGrants>,
@@ -243,7 +244,7 @@ pub fn read_grants_with_patterns_above(
     grantee.with_patterns_above().into_iter().map(read).collect()
 }
 
-/// The grants in the grantee's own record, of all tenants.
+/// Reads the grants in the grantee's own record, across all tenants.
 pub fn read_grants_of(txn_ctx: &TxnContext<'_>, grantee: &Grantee) -> Result<Vec<KeyGrant>, InternalError> {
     read_grants(&txn_ctx.encrypted_records(), txn_ctx.view, &txn_ctx.keyring.grant_record_key(grantee), grantee)
 }
@@ -329,7 +330,8 @@ fn resources_to_name(txn_ctx: &TxnContext<'_>, grants: &[KeyGrant], others: &[Ke
     only_here.filter(|grant| !is_existing_key(grant)).map(subject::for_grant_scope).collect()
 }
 
-/// A tenant's administrators cannot use its keys. A grant that says otherwise would have no effect, so it is refused.
+/// Refuses a record that lets a tenant's administrator use that tenant's keys. Administrators cannot use their tenant's keys, so such
+/// a grant would have no effect.
 fn check_tenant_administrator(record: &GrantRecord) -> Result<(), InvalidRequest> {
     let allowed = UseSet::from_uses(&[GrantUse::Administer, GrantUse::Manage]);
     for administered in record.grants.iter().filter(|grant| grant.allows(GrantUse::Administer)) {

@@ -23,7 +23,7 @@ use crate::policy::{Action, AttachKey, ConfirmHsmBackup, Permit, RoleKind};
 use crate::record::{RecordView, Version};
 use crate::secret::SecretBytes;
 
-/// The request is valid. Decide again with [`TxnContext::hsm_key`].
+/// Signals that the request is valid but needs a tested HSM object. Set [`TxnContext::hsm_key`] and repeat the decision.
 pub const NEEDS_HSM_KEY: Error = Error::Internal(InternalError("the key in the HSM was not tested beforehand"));
 
 pub(super) const NO_SCHEDULE: InvalidRequest = InvalidRequest::BadField(
@@ -44,10 +44,11 @@ pub struct TestedHsmKey {
 }
 
 pub struct AttachKeyRequest {
-    /// The version number that the object had before a recovery lost the version. If None, the next number is used.
+    /// The version number to assign, when the object is attached again after a recovery lost its version. If None, the next
+    /// number is used.
     pub version: Option<u32>,
     pub algorithm: Algorithm,
-    /// Only for a new key.
+    /// The key's labels. They are applied only if the key is new.
     pub labels: Labels,
     pub export: HsmExport,
     /// A ciphertext of version `version`. The version takes its IDs from this ciphertext, and the node tests the object against it.
@@ -76,7 +77,7 @@ pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
     attachment: Option<&AttachKeyRequest>,
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
-    // A token holds only a few thousand objects.
+    // Only cluster administrators may add versions, because an HSM token has room for only a few thousand objects.
     if !permit.has_role(RoleKind::Administrator) {
         return Err(InvalidRequest::FailedPrecondition(
             "only a cluster administrator can add a key version to the HSM",
@@ -130,9 +131,9 @@ pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
     Ok(())
 }
 
-/// Frees a version number that an unconfirmed attachment holds. A lost version's ciphertexts decrypt only under their original
-/// number, so a wrongly attached object must not block that number. Dropping the version loses nothing: it has never encrypted
-/// here, and its object can be attached again.
+/// Frees a version number that is held by an attached version whose backup is not confirmed yet. A lost version's ciphertexts decrypt
+/// only under their original number, so a wrongly attached object must not block that number. Dropping the version loses nothing:
+/// it has never encrypted in this cluster, and its HSM object can be attached again.
 fn drop_unconfirmed_attachment(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -154,9 +155,9 @@ fn is_unconfirmed_attachment(version: &KeyVersion) -> bool {
         && matches!(version.state, VersionState::Enabled | VersionState::Disabled)
 }
 
-/// Drops all versions of a key that has the wrong ID because the wrong object was attached first. This frees the key's name, and is
-/// allowed only if the key has never encrypted. Fails if a version is enabled, because it may be a recovered version that is used
-/// for decryption.
+/// Drops all versions of a key whose ID is wrong because the wrong HSM object was attached first. This frees the key's name. It is
+/// allowed only if the key has never encrypted. Fails if a version is enabled, because that version may have been recovered and may
+/// be in use for decryption.
 fn drop_versions_of_wrong_key(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -194,7 +195,7 @@ fn derive_material_id(object: &HsmKey) -> MaterialId {
     MaterialId(object.id[..].try_into().unwrap_or_else(from_check_value))
 }
 
-/// Allows a version to encrypt, after an administrator confirms that its object is in a backup of the HSM.
+/// Records an administrator's confirmation that a version's HSM object is backed up. After this, the version may encrypt.
 pub fn confirm_hsm_backup(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ConfirmHsmBackup>,
@@ -229,7 +230,7 @@ pub fn next_hsm_version(key: &KeyRecord) -> Result<&KeyVersion, InvalidRequest> 
     ))
 }
 
-/// Rotates a key without adding a version.
+/// Rotates an HSM key by making its existing next version primary. No version is added.
 pub(super) fn promote_next_hsm_version(txn_ctx: &TxnContext<'_>, key: &mut KeyRecord) -> Result<(), Error> {
     let next = next_hsm_version(key)?;
     if next.awaits_hsm_backup {
@@ -246,7 +247,7 @@ pub fn read_hsm_key(txn_ctx: &TxnContext<'_>, key: &KeyRecord, number: u32) -> R
     read_key_version_material(txn_ctx, key, number)?.hsm_key()
 }
 
-/// Creates a key from an object that the HSM already holds, or adds that object to a key in the HSM as its next version.
+/// Attaches an object that already exists in the HSM. The object becomes either a new key, or the next version of an existing HSM key.
 pub fn attach_key(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<AttachKey>,
@@ -264,7 +265,8 @@ pub fn attach_key(
         }
     }
     if txn_ctx.require_feature_level(FeatureLevel::WRAPPABLE_HSM_KEYS).is_ok() {
-        // Changes only the record's version: see `read_attachment_mark`.
+        // Rewrite the policy unchanged, only to raise the record's version. `read_attachment_mark` uses that version to detect
+        // attachments.
         draft.put_clear(ClusterKeyPolicy::record_key(), &ClusterKeyPolicy::from_view(txn_ctx.view)?);
     }
 
@@ -290,8 +292,8 @@ pub fn attach_key(
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
-/// Returns a value that changes with every attachment. While it is unchanged, an earlier search for the versions that use an object
-/// is still complete.
+/// Returns a value that changes whenever an HSM object is attached. As long as the value is unchanged, an earlier search for the key
+/// versions that use an object is still up to date.
 pub fn read_attachment_mark(view: &dyn RecordView) -> Version {
     view.version(&ClusterKeyPolicy::record_key())
 }
@@ -307,7 +309,8 @@ fn check_can_attach_version(key: &KeyRecord, req: &AttachKeyRequest) -> Result<(
         return Err(InvalidRequest::BadField("labels", "differ from the labels of the existing key"));
     }
 
-    // Allow several lost versions to be attached after a recovery, because their data is needed before any rotation.
+    // A lost version may be attached even if the key already has a next version. After a recovery, several lost versions may be needed
+    // to decrypt data before any rotation.
     let would_replace =
         |next: &KeyVersion| req.sample.is_none() && req.version.is_none_or(|number| number > next.number);
     if next_hsm_version(key.require_enabled()?).is_ok_and(would_replace) {

@@ -21,10 +21,11 @@ pub fn read_issuers(encrypted_records: &EncryptedRecords<'_>, view: &dyn RecordV
     Ok(found.map(|(issuers, _)| issuers).unwrap_or_default())
 }
 
-/// If `issuer` has no keys, the stored keys are kept, because the refresher may replace them while the call waits for approvals.
+/// Creates or replaces an issuer. If `issuer` lists no keys, the stored keys are kept. This allows the issuer's refresher to replace
+/// the keys while this call waits for approvals.
 ///
 /// # Errors
-/// `FailedPrecondition` if the stored keys would be kept although `iss` or their refresher changes, or if the subject claim changes
+/// `FailedPrecondition` if the call keeps the stored keys but changes `iss` or the refresher, or if it changes the subject claim
 /// while the issuer has subjects.
 pub fn set_issuer(
     txn_ctx: &TxnContext<'_>,
@@ -61,7 +62,7 @@ pub fn set_issuer(
     store_issuer(txn_ctx, draft, issuers, issuer, metadata, drbg)
 }
 
-/// The order of audiences and keys has no meaning, and some issuers shuffle their key sets.
+/// Sorts the issuer's audiences and keys. Their order has no meaning, and some issuers shuffle their key sets.
 fn sort_lists(mut issuer: Issuer) -> Issuer {
     issuer.audiences.sort();
     issuer.keys.sort_by(|a, b| a.id.cmp(&b.id));
@@ -82,10 +83,10 @@ fn require_no_subjects(
     if has_subjects { Err(InvalidRequest::FailedPrecondition(reason).into()) } else { Ok(()) }
 }
 
-/// The issuer whose keys this caller may replace.
+/// Returns the issuer if the caller is its refresher, which is the identity that may replace its keys.
 ///
 /// # Errors
-/// `Denied` for other callers, also if there is no such issuer.
+/// `Denied` if the caller is not the refresher, or if there is no such issuer.
 pub fn issuer_of_refresher<'a>(
     issuers: &'a Issuers,
     permit: &Permit<SetIssuerKeys>,

@@ -25,8 +25,8 @@ pub struct KeyList {
     pub unreadable: u32,
 }
 
-/// Keys of the permit's tenant, after the page that ended at `after`: at most `limit`, or as many as fit into an answer. For a caller
-/// with a prefix, a page may be empty although more pages follow.
+/// Lists the keys of the permit's tenant, starting after the cursor `after`. Returns up to `limit` keys, or fewer if the response
+/// would be too large. If the caller may see only keys with a certain prefix, a page may be empty although more pages follow.
 ///
 /// # Errors
 /// `BadRequest` if `after` is from another list.

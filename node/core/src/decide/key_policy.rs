@@ -16,15 +16,16 @@ use crate::record::{RecordKey, RecordView, Table};
 use crate::time::{DAY_MS, UnixMs};
 
 const FORMAT: u16 = 1;
-/// Adds the rules. This format is written only if a rule is set.
+/// This format also stores the key rules. It is written only if a rule is set.
 const FORMAT_WITH_RULES: u16 = 2;
-/// Adds the dates of the rules, the end of the override for objects, and `serve_cut_off`. Written only if one of them is set.
+/// This format also stores the rule dates, `objects_need_no_backup_until` and `serve_cut_off`. It is written only if one is set.
 const FORMAT_WITH_DATES: u16 = 3;
 
-/// Maximum duration of the override. It must expire, because one administrator can set it without approval.
+/// Maximum duration of the override that allows new objects without a backup. The override must expire, because one administrator
+/// can set it without approval.
 const NO_BACKUP_MS_MAX: u64 = 7 * DAY_MS;
 
-/// The range of `serve_cut_off`. A node needs a few seconds to notice that it is cut off.
+/// The allowed range of `serve_cut_off`. There is a minimum because a node needs a few seconds to notice that it is cut off.
 pub const CUT_OFF_MS_MIN: u64 = 10_000;
 pub const CUT_OFF_MS_MAX: u64 = DAY_MS / 2;
 
@@ -36,20 +37,20 @@ pub struct ClusterKeyPolicy {
     pub rule_dates: RuleDates,
     /// Until this time, `rotate_after_backup` does not refuse new objects.
     pub objects_need_no_backup_until: Option<UnixMs>,
-    /// How long an open learner keeps using keys after it has lost the leader. 0 if it stops at once.
+    /// How long an unsealed learner keeps using keys after it loses contact with the leader. 0 means that it stops immediately.
     pub serve_cut_off_ms: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UpdateKeyPolicyRequest {
-    /// None for the whole cluster.
+    /// The tenant whose policy to change. None changes the policy of the whole cluster.
     pub tenant: Option<Segment>,
     pub rotate_after_backup: Option<bool>,
     pub rules: KeyRulesChange,
-    /// 0 ends the override.
+    /// For how long new objects are allowed without a backup, despite `rotate_after_backup`. 0 ends this override.
     pub objects_need_no_backup_ms: Option<u64>,
     pub exemption: Option<ExemptionChange>,
-    /// A tenant has only two choices: 0 opts out, and the cluster's value makes the tenant follow the cluster again.
+    /// For a tenant, only two values are allowed. 0 opts the tenant out, and the cluster's current value opts it in again.
     pub serve_cut_off_ms: Option<u64>,
     /// Only for a tenant. Setting it to false finishes the tenant's migration from Vault.
     pub is_shared_with_old_server: Option<bool>,
@@ -120,12 +121,12 @@ impl Canonical for ClusterKeyPolicy {
     }
 }
 
-/// The rules that hold in a tenant: its own, and the cluster's.
+/// Returns the rules that apply in a tenant, which combine the tenant's own rules and the cluster's rules.
 pub fn read_key_rules(txn_ctx: &TxnContext<'_>, tenant: &Segment) -> Result<KeyRules, InternalError> {
     Ok(ClusterKeyPolicy::from_view(txn_ctx.view)?.rules.combine(read_tenant_policy(txn_ctx, tenant)?.rules))
 }
 
-/// As [`read_key_rules`]. The transaction then applies only if no rule has changed meanwhile.
+/// Like [`read_key_rules`], but also adds preconditions, so that the transaction applies only if no rule has changed meanwhile.
 pub(super) fn rely_on_key_rules(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -136,7 +137,8 @@ pub(super) fn rely_on_key_rules(
     read_key_rules(txn_ctx, tenant)
 }
 
-/// The outcome is the cluster's policy. If a tenant was updated, the outcome shows the tenant's own rules instead of the cluster's.
+/// Changes the key policy. The outcome is the cluster's policy. After a change for a tenant, the outcome has that tenant's own rules
+/// in place of the cluster's rules.
 pub fn update_key_policy(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<UpdateKeyPolicy>,
@@ -265,7 +267,8 @@ fn apply_request(txn_ctx: &TxnContext<'_>, before: ClusterKeyPolicy, req: &Updat
     after
 }
 
-/// An exemption also removes the key's rotation schedule, which the rule may have set.
+/// Starts or ends a key's exemption from `max_rotation_period`. Starting it also removes the key's rotation schedule, because that
+/// rule may have set the schedule.
 fn change_exemption(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,

@@ -15,8 +15,8 @@ use crate::policy::Operation;
 use crate::record::{RecordKey, Table};
 use crate::time::UnixMs;
 
-/// Lower and upper bounds on the true time, assuming that a majority of voters have correct clocks. Cluster time cannot serve as a
-/// bound: it normally lags, and it stays ahead after a majority of clocks ran ahead.
+/// Lower and upper bounds on the true time, assuming that a majority of voters have correct clocks. Cluster time cannot serve as
+/// either bound. It normally lags behind the true time, but it stays ahead if a majority of clocks once ran ahead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoterClocks {
     /// Most clocks have reached this time.
@@ -39,7 +39,7 @@ impl VoterClocks {
     }
 }
 
-/// Up to `limit` keys of all tenants, with their record keys. One unreadable record does not hide the others.
+/// Returns up to `limit` keys from all tenants, each with its record key. An unreadable record does not hide the other records.
 pub fn scan_keys_of_all_tenants(
     txn_ctx: &TxnContext<'_>,
     after: Option<RecordKey>,
@@ -51,7 +51,8 @@ pub fn scan_keys_of_all_tenants(
         .collect()
 }
 
-/// None if the key is not due. The next period begins now, so an outage of many periods causes one rotation.
+/// Rotates the key if it is due, and otherwise returns None. The next period begins now, so an outage that lasts many periods causes
+/// only one rotation.
 pub fn rotate_key_if_due(
     txn_ctx: &TxnContext<'_>,
     name: &KeyName,
@@ -86,7 +87,8 @@ pub fn reschedule_rotation_if_too_far_ahead(
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg).map(Some)
 }
 
-/// Returns None if the key's schedule already satisfies `max_rotation_period`, or if the key may only be rotated manually.
+/// Returns the schedule that the rule `max_rotation_period` requires for this key. Returns None if the key's schedule already
+/// satisfies the rule, or if the key may only be rotated manually.
 pub fn find_schedule_required_by_rule(
     txn_ctx: &TxnContext<'_>,
     key: &KeyRecord,
@@ -122,7 +124,7 @@ pub fn schedule_rotation_by_rule(
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg).map(Some)
 }
 
-/// Deletes the material of a version. None if it is not due.
+/// Deletes the material of a version. Returns None if the version is not yet due for destruction.
 pub fn destroy_version_if_due(
     txn_ctx: &TxnContext<'_>,
     name: &KeyName,

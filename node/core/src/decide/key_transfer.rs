@@ -27,7 +27,8 @@ const NOT_KEY_OF_SAMPLE: InvalidRequest = InvalidRequest::FailedPrecondition(
     "this key has not made the sample ciphertext, so nothing was changed; check the key's file, and the context of a large sample",
 );
 
-/// Identifies a key version in the same way as its ciphertexts do. A version that is imported with the same id can decrypt them.
+/// Identifies a key version with the same values that its ciphertexts contain. A version that is imported with the same id can decrypt
+/// those ciphertexts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionId {
     pub key: KeyId,
@@ -69,7 +70,8 @@ fn derive_key_id(name: &KeyName) -> KeyId {
     KeyId(*digest_of_name(name).first_chunk().expect("a digest is longer than an id"))
 }
 
-/// An attacker can test a guess of the secret against this ID. That adds no risk: the commitment in each ciphertext allows the same test.
+/// Derives the material ID from the secret. An attacker could test a guess of the secret against this ID. That adds no risk, because
+/// the commitment in each ciphertext allows the same test.
 fn derive_material_id(key: KeyId, secret: &SecretBytes) -> MaterialId {
     let digest = sha256_of_secret(&[b"claviger/v1/imported-material\0", &key.0, secret.expose()]);
     MaterialId(*digest.0.first_chunk().expect("a digest is longer than an id"))
@@ -88,17 +90,18 @@ impl Canonical for VersionId {
 
 pub struct ImportKeyRequest {
     pub algorithm: Algorithm,
-    /// Only for a new key.
+    /// The key's labels. They are applied only if the key is new.
     pub labels: Labels,
     pub version_id: Option<VersionId>,
-    /// Takes the place of `version_id`.
+    /// A sample ciphertext of the version. If it is set, the version id is taken from its header, and `version_id` is ignored.
     pub sample: Option<CiphertextSample>,
-    /// When another server made this version. None, or a time in the future, means now.
+    /// When the version was created on another server. If this is None or in the future, the current time is used.
     pub created: Option<UnixMs>,
 }
 
 impl ImportKeyRequest {
-    /// The ID that the version must get, if the request names one.
+    /// Returns the ID that the imported version must get, if the request specifies one. Fails if `secret` does not match the sample or
+    /// the ID's check value.
     fn verify_version_id(&self, secret: &SecretBytes) -> Result<Option<VersionId>, InvalidRequest> {
         if let Some(sample) = &self.sample {
             if self.algorithm != Algorithm::Aes256Gcm || !sample.is_from_secret(secret) {
@@ -154,7 +157,7 @@ pub fn import_key(
             if let Some(number) = find_imported_secret(txn_ctx, &key, version_id, secret)? {
                 draft.require_unchanged(&txn_ctx.keyring.key_record_key(&key.name));
                 draft.changes_nothing = true;
-                // A retry finds the version again, so no answer is stored.
+                // Do not store the response for retries: a retry finds the existing version again.
                 let metadata = TxnMetadata { request: None, ..metadata };
                 let outcome = ImportOutcome {
                     key,
@@ -164,7 +167,8 @@ pub fn import_key(
             }
 
             key.require_enabled()?;
-            // An import from the old server carries its version number, so it does not count as a rotation.
+            // An import with a version id copies an existing version from the old server, so only an import without one counts as
+            // a rotation.
             if version_id.is_none() {
                 check_may_rotate(txn_ctx, &mut draft, &key)?;
             }
@@ -199,7 +203,8 @@ pub fn import_key(
         return Err(InvalidRequest::BadField("version_id", problem).into());
     }
 
-    // The id alone determines where material is stored, so this import could overwrite another key's material.
+    // Material is stored under a record key that depends only on the version id. If that record exists, the import would overwrite
+    // another key's material.
     let is_taken = txn_ctx.view.record(&txn_ctx.keyring.material_record_key(&key.id, number, &material)).is_some();
     if is_taken {
         return Err(InvalidRequest::BadField("version_id", "names a version that this cluster has already").into());
@@ -222,11 +227,11 @@ fn find_imported_secret(
 ) -> Result<Option<u32>, Error> {
     let wanted = txn_ctx.keyring.keyed_fingerprint_of_secret(secret);
     for version in &key.versions {
-        // The ciphertexts of an exported version name its material id.
+        // If the id comes from an export, the material id must match too, because the version's ciphertexts contain it.
         let is_named =
             id.is_none_or(|id| id.number == version.number && (id.check.is_none() || id.material == version.material));
-        // A version that was generated here can be imported under its own number, if custodians had moved the key to another
-        // server.
+        // If an id is given, a version that was generated here can match too. This happens when custodians have moved the key to
+        // another server, and it is now imported back.
         let may_match = version.origin == Origin::Imported || id.is_some();
         if !is_named || !may_match || version.state.is_destroyed() {
             continue;
@@ -270,8 +275,8 @@ fn check_can_import_version(
     Ok(())
 }
 
-/// Records an export, and uses up its approvals. The wrapped key is created afterwards. If it were stored as the answer, it would
-/// outlive the destruction of the version.
+/// Records an export, and uses up its approvals. The wrapped key is created afterwards and is not part of the stored response. A
+/// stored copy would outlive the destruction of the version.
 pub fn check_and_record_key_export(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ExportKeyVersion>,

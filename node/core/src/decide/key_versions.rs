@@ -18,9 +18,9 @@ const PRIMARY_VERSION_MESSAGE: &str =
 pub enum VersionChange {
     Enable,
     Disable,
-    /// The wait begins at this time.
+    /// Schedules the version's destruction. The waiting period begins at the given time.
     Destroy(UnixMs),
-    /// As `Destroy`, but also accepts the primary version once all others are destroyed or scheduled.
+    /// Like `Destroy`, but also accepts the primary version if all other versions are destroyed or scheduled for destruction.
     DestroyIncludingLast(UnixMs),
     /// As `Destroy`, with a wait of at least this many milliseconds.
     DestroyWithMinimumWait(UnixMs, u64),

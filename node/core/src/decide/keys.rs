@@ -30,7 +30,7 @@ use crate::record::{Record, RecordKey, Version};
 use crate::secret::SecretBytes;
 use crate::time::UnixMs;
 
-/// The name of the key is in the permit.
+/// A request to create a key. The key's name is not part of the request: it comes from the permit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreateKeyRequest {
     pub algorithm: Algorithm,
@@ -39,23 +39,23 @@ pub struct CreateKeyRequest {
     pub options: KeyOptions,
 }
 
-/// The policy that a caller asks for. None stands for the tenant's default, within the limits of the key policy.
+/// The key settings that a caller asks for. A field that is None gets the tenant's default, within the limits of the key policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyOptions {
     /// 0 for no rotation.
     pub rotation_period_ms: Option<u64>,
-    /// The first rotation of a generated key. None: after one period.
+    /// When a generated key is first rotated. If None, the first rotation happens after one rotation period.
     pub next_rotation: Option<UnixMs>,
     pub destroy_wait_ms: Option<u64>,
     pub protected: bool,
     pub exportable: bool,
     /// The key is generated in an HSM, and never leaves it.
     pub in_hsm: bool,
-    /// Set by the Transit API: the tenant's migration state that the API assumed when it chose the algorithm.
+    /// The state of the tenant's migration from Vault that the Transit API assumed when it chose the algorithm. None for other APIs.
     pub transit_move: Option<TransitMove>,
 }
 
-/// The request is valid. Generate a key, and decide again with [`TxnContext::rsa_key`].
+/// Signals that the request is valid but needs an RSA key. Generate one, set [`TxnContext::rsa_key`], and repeat the decision.
 pub const NEEDS_RSA_KEY: Error = Error::Internal(InternalError("a new RSA key was not generated beforehand"));
 
 /// At least one field besides `expected` must be set.
@@ -89,7 +89,7 @@ pub fn create_key(
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
-/// A key with its first version. The caller writes the key's record.
+/// Builds a new key with its first version. The caller must write the key's record.
 pub(super) fn draft_new_key<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -121,13 +121,14 @@ pub(super) fn draft_new_key<A: Action<On = KeyName>>(
     Ok(key)
 }
 
-/// True if the key policy may give this key a rotation schedule. False if a rotation could break the key's users: either they must
-/// first learn the new version, or another system may hold the same material.
+/// True if the key policy may give this key a rotation schedule. False if a rotation could break the key's users. That is the case
+/// if the users must first learn about each new version, or if another system may hold the same key material.
 pub(super) fn can_rotate_by_rule(key: &KeyRecord) -> bool {
     key.algorithm == Algorithm::Aes256Gcm && !key.is_imported() && !key.policy.exportable && !key.is_in_hsm()
 }
 
-/// A key without versions, with the defaults of its tenant, and counted against its quota. Its first version will have `origin`.
+/// Builds a key without versions from its tenant's defaults, and counts it against the tenant's quota. `origin` is the origin that
+/// the key's first version will have.
 pub(super) fn new_empty_key_and_charge_quota<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -270,7 +271,7 @@ pub fn prepare_next_signing_key_version(
     check_may_rotate(txn_ctx, &mut draft, &key)?;
 
     let primary = key.primary;
-    // A version that waits for a backup becomes the next version, and no longer becomes primary by itself.
+    // Cancel a rotation that waits for a backup. Its version stays as the next version, but no longer becomes primary automatically.
     if PendingRotation::find(txn_ctx, &key.name)?.is_some() {
         draft.delete(PendingRotation::record_key(txn_ctx, &key.name));
     }
@@ -379,9 +380,11 @@ pub fn update_key(
 
     let is_for_rule = can_rotate_by_rule(&key);
 
-    // Administrators can end a schedule that the rule would not have set, because that schedule may break the key's users.
+    // An administrator may remove the schedule of a key that `max_rotation_period` does not rotate automatically, because rotation
+    // may break that key's users.
     let may_end_schedule = key.policy.rotation.is_none() && permit.is_held_by_administrator_of_scope() && !is_for_rule;
-    // Setting the same period again also counts as setting a schedule, if the nodes would soon replace that period.
+    // If the key policy rotates this key, check the period even if it is unchanged. Otherwise the call would succeed with a period
+    // that the nodes soon replace.
     let sets_schedule =
         key.policy.rotation != before.policy.rotation || (is_for_rule && req.rotation_period_ms.is_some());
     if sets_schedule && !may_end_schedule {
@@ -401,8 +404,8 @@ pub fn read_key(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<Option<(KeyR
     }
 }
 
-/// The material of one version, whatever the key's state: call [`KeyRecord::version_for_encryption`] or
-/// [`KeyRecord::version_for_decryption`] first.
+/// Reads the material of one version without checking the key's state. Call [`KeyRecord::version_for_encryption`] or
+/// [`KeyRecord::version_for_decryption`] first to check the state.
 pub fn read_key_version_material(
     txn_ctx: &TxnContext<'_>,
     key: &KeyRecord,
@@ -500,7 +503,7 @@ pub(super) fn add_version_with_material(
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
     if key.versions.len() >= VERSIONS_MAX {
-        // Do not drop the primary version: it may remain primary, and must then be in the record.
+        // Never drop the current primary version: it may still be primary after this change, so it must stay in the record.
         let destroyed = key
             .versions
             .iter()

@@ -11,7 +11,7 @@ use crate::name::KeyName;
 use crate::txn::Txn;
 use std::collections::BTreeMap;
 
-/// The day of use, by key, version and kind.
+/// Maps a key name, a version number and a kind of use to the day of that use.
 pub type KeyUses = BTreeMap<(KeyName, u32, UseKind), u32>;
 
 pub fn read_last_use(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<LastUse, InternalError> {
@@ -20,7 +20,7 @@ pub fn read_last_use(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<LastUse
     Ok(found.map(|(last_use, _)| last_use).unwrap_or_default())
 }
 
-/// None if the records already contain all of these uses.
+/// Stores the days on which keys were last used. Returns None if all of these uses are already stored.
 pub fn store_last_use_days(
     txn_ctx: &TxnContext<'_>,
     uses: &KeyUses,

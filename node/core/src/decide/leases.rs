@@ -1,4 +1,4 @@
-//! The leases of learners under the rule `serve_cut_off`.
+//! Leases that let learners keep using keys without a leader, under the rule `serve_cut_off`.
 //!
 //! A learner uses keys without a leader only while it holds a lease, and it stores the lease before it relies on it. So every node
 //! can tell from its own records which learners may still answer, even after the rule's duration was shortened or the learner was
@@ -20,9 +20,11 @@ const FORMAT: u16 = 1;
 const MINUTE_MS: u64 = 60_000;
 
 pub const LEASE_RENEWAL_MS: u64 = 5 * MINUTE_MS;
-/// The holder relies on a lease for the rule's duration plus this margin, because it may be cut off just before a renewal.
+/// The holder treats its lease as valid for the `serve_cut_off` duration plus this margin. The margin is needed because the holder may
+/// be cut off just before it would renew the lease.
 pub const LEASE_HOLDER_SLACK_MS: u64 = LEASE_RENEWAL_MS + MINUTE_MS;
-/// The other nodes add an even larger margin, because cluster time may lag by two minutes when the lease is taken.
+/// The margin that all other nodes add. It is larger than the holder's margin, because cluster time may lag by two minutes when the
+/// lease is taken.
 const LEASE_SLACK_MS: u64 = LEASE_HOLDER_SLACK_MS + 2 * super::AHEAD_MS_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,14 +32,14 @@ pub struct Lease {
     pub node: NodeId,
     /// The holder had applied this revision when it took the lease.
     pub revision: Revision,
-    /// The rule's duration at the time when the holder took the lease.
+    /// The `serve_cut_off` duration at the time when the holder took the lease.
     pub serve_cut_off_ms: u64,
     /// In cluster time.
     pub expires: UnixMs,
 }
 
 impl Lease {
-    /// The longest time that the holder uses keys without a leader, from `now` on.
+    /// Returns how much longer after `now` the holder may still use keys without a leader, in the worst case.
     pub fn time_left_ms(&self, now: UnixMs) -> u64 {
         self.expires.ms_since(now).min(self.serve_cut_off_ms)
     }
@@ -71,7 +73,7 @@ impl Canonical for LeaseList {
     }
 }
 
-/// In clear text, so that sealed nodes can say which learners may still answer.
+/// The leases are stored unencrypted, so that even a sealed node can report which learners may still answer calls.
 fn record_key() -> RecordKey {
     RecordKey::from_number(Table::ApprovalPolicy, 2)
 }
@@ -83,7 +85,7 @@ pub fn read_leases(view: &dyn RecordView, now: UnixMs) -> Result<Vec<Lease>, Int
     Ok(leases)
 }
 
-/// Takes or renews the lease of `node`, which has applied `revision`. It lasts as long as the rule in the view says.
+/// Takes or renews the lease of `node`, which has applied `revision`. The lease's duration comes from the current `serve_cut_off` rule.
 pub fn take_lease(
     txn_ctx: &TxnContext<'_>,
     node: NodeId,
@@ -96,7 +98,8 @@ pub fn take_lease(
     replace_lease(txn_ctx, node, Some(Lease { node, revision, serve_cut_off_ms, expires }), drbg)
 }
 
-/// The holder must have stopped relying on its lease. It may have stopped before or after the view was taken.
+/// Ends the lease of `node`. The node must already have stopped relying on the lease. It does not matter whether it stopped before or
+/// after the view of the records was taken.
 pub fn end_lease(txn_ctx: &TxnContext<'_>, node: NodeId, drbg: &mut Drbg) -> Result<Txn, InternalError> {
     replace_lease(txn_ctx, node, None, drbg)
 }
@@ -111,7 +114,7 @@ fn replace_lease(
     leases.retain(|lease| lease.node != node);
     leases.extend(new);
 
-    // Do not grant a lease after a change that turns off the rule or removes the holder.
+    // These preconditions reject the lease if a concurrent change turns off `serve_cut_off` or removes the holder.
     let relied_on = [ClusterKeyPolicy::record_key(), RecordKey::singleton(Table::MemberList)];
     let preconditions = relied_on.map(|key| Precondition::Exact(key, txn_ctx.view.version(&key))).to_vec();
 

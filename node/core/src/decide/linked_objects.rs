@@ -1,6 +1,6 @@
 //! Changes that write two managed objects in one transaction: a new key pair, and the replacement of a key.
 //!
-//! The objects name each other in their attributes, which only the protocol can read and write.
+//! The two objects link to each other in their attributes. Only the protocol layer can read and write those attributes.
 
 use super::draft::TxnDraft;
 use super::objects::{
@@ -27,7 +27,7 @@ pub struct NewKeyPair {
 }
 
 impl NewKeyPair {
-    /// An algorithm whose keys have the requested size.
+    /// Returns an RSA algorithm with the requested key size, for generating the key pair.
     pub fn algorithm(&self) -> Result<Algorithm, InvalidRequest> {
         let private = &self.private.spec;
         let public = &self.public.spec;
@@ -44,7 +44,8 @@ impl NewKeyPair {
     }
 }
 
-/// Stores both halves in PKCS #1, and returns the private key's record. A valid request first fails with [`NEEDS_RSA_KEY`].
+/// Stores the private and the public key in PKCS #1, and returns the private key's record. Until the caller supplies a generated RSA
+/// key, a valid request fails with [`NEEDS_RSA_KEY`].
 pub fn generate_key_pair_objects(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<CreateObject>,
@@ -77,7 +78,7 @@ pub fn generate_key_pair_objects(
 
 /// The protocol-specific part of replacing a key.
 pub trait ReplacementRequest {
-    /// The replacement that the attributes of `old` name, if any.
+    /// Returns the key that has replaced `old`, if the attributes of `old` name one.
     fn find_replacement(&self, old: &ObjectRecord) -> Option<ObjectId>;
 
     /// Returns the key that `new` has replaced, if the attributes of `new` name one.
@@ -153,7 +154,7 @@ pub fn replace_symmetric_key_object(
     write_object_and_finish(txn_ctx, draft, object, txn_metadata, drbg)
 }
 
-/// A client can also set links, so a replacement counts only if both keys name each other.
+/// Finds the key that has replaced the old key. Both keys must link to each other, because a client can also set a link by itself.
 fn find_live_replacement(
     txn_ctx: &TxnContext<'_>,
     old: &ObjectRecord,

@@ -35,13 +35,13 @@ pub struct JoinTicketRequest {
     pub node: NodeId,
     /// Lifetime in milliseconds of cluster time, at most [`TICKET_MS_MAX`].
     pub good_for_ms: u64,
-    /// Only a witness can join with the ticket.
+    /// If true, only a witness can join with the ticket.
     pub is_for_witness: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberRoleRequest {
-    /// No duplicates.
+    /// The nodes whose role changes. The list must not contain duplicates.
     pub nodes: Vec<NodeId>,
     pub role: MemberRole,
     /// Voters that become learners in the same step. If this list is as long as `nodes`, the number of voters stays the same.
@@ -59,11 +59,11 @@ const CLEARED_AT_ONCE_MAX: usize = 16;
 /// Maximum number of tickets. The limit exists because the transaction that begins a generation must delete all tickets.
 const TICKETS_MAX: usize = 256;
 
-/// Creates a join ticket. The outcome is its secret and expiry; both are kept sealed in case the request is repeated.
-/// Also deletes expired tickets.
+/// Creates a join ticket, and deletes expired tickets. The outcome is the ticket's secret and expiry time. Both are stored sealed, so
+/// that a repeated request gets the same response.
 ///
 /// # Errors
-/// `FailedPrecondition` for a number that a node had before; `BadRequest`, `TooMany`.
+/// `FailedPrecondition` if the node number was used before; `BadRequest`, `TooMany`.
 pub fn create_join_ticket(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<CreateJoinTicket>,
@@ -161,7 +161,7 @@ impl Canonical for IssuedTicket {
 }
 
 pub enum JoinDecision {
-    /// Propose this: it makes the node a learner and uses up the ticket.
+    /// The caller must propose this transaction, which makes the node a learner and uses up the ticket.
     Propose(Box<Txn>, TicketRecord),
     /// The node has joined before, but the answer was lost.
     AlreadyJoined,
@@ -170,8 +170,8 @@ pub enum JoinDecision {
 /// Adds the bearer of a join ticket as a learner.
 ///
 /// # Errors
-/// `NotFound` for a ticket that does not exist, is used up, has expired or names another node, and if its creator is no
-/// longer administrator or their certificate was denied; `FailedPrecondition` for a key or disk that a node had before.
+/// `NotFound` if the ticket does not exist, is used up, has expired or names another node. Also `NotFound` if the ticket's creator
+/// is no longer an administrator, or the creator's certificate was denied. `FailedPrecondition` if the key or disk was used before.
 pub fn redeem_join_ticket(
     txn_ctx: &TxnContext<'_>,
     secret: &Secret32,
@@ -224,9 +224,8 @@ pub fn redeem_join_ticket(
     Ok(JoinDecision::Propose(Box::new(txn), record))
 }
 
-/// Makes nodes voters or learners, all in one step. The outcome is the new epoch of the member list. The caller has checked that
-/// enough voters are reachable, and `checked_epoch` is the epoch of the member list that it checked. That check is not valid for
-/// any other list.
+/// Makes nodes voters or learners, all in one step. The outcome is the new epoch of the member list. The caller must have checked
+/// that enough voters are reachable. That check is valid for only one member list, and `checked_epoch` is the epoch of that list.
 ///
 /// # Errors
 /// `NotFound`, `BadRequest`, `FailedPrecondition`; `MembersChanging` if the member list has changed since
@@ -379,11 +378,11 @@ pub fn begin_generation_from_mandate(
     Ok(build_background_txn(txn_ctx, update.preconditions, update.puts, deletes, drbg))
 }
 
-/// The member list with `survivor` as the only voter and the nodes in `stay` as learners. Lets the caller check a
+/// Returns the member list with `survivor` as the only voter and the nodes in `stay` as learners. A caller can use this to check a
 /// recovery before it asks custodians for signatures.
 ///
 /// # Errors
-/// `NodeIdReused` if that node cannot be the survivor; `BadRequest` if a node in `stay` is not another member;
+/// `NodeIdReused` if the given node cannot be the survivor; `BadRequest` if `stay` names the survivor or a node that is not a member;
 /// `TooMany` if there is no room for the survivor.
 pub fn member_list_after_recovery(
     chain: &ConfigChain,

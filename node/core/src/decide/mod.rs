@@ -1,8 +1,7 @@
-//! Decides changes: a function takes the records, a permit, a request, random bytes and cluster time, and returns a
-//! transaction to propose with its outcome, or an error. Nothing here does I/O or reads a clock.
+//! Decides changes. Each function takes the records, a permit, a request, random bytes and cluster time. It returns either an error,
+//! or a transaction to propose together with its outcome. Nothing here does I/O or reads a clock.
 //!
-//! The preconditions of a transaction cover the rights behind its permit, and every record that the decision read or
-//! wrote.
+//! A transaction's preconditions cover every record that the decision read or wrote, and the rights that the permit was based on.
 
 mod aliases;
 mod annotations;
@@ -168,29 +167,29 @@ pub struct TxnContext<'a> {
     pub keyring_version: Version,
     pub wrapping_keys: &'a WrappingKeys,
     pub lineage: Lineage,
-    /// Transactions that this region had applied at that revision, accepted or refused.
+    /// The number of transactions that this region had applied at the view's revision, including refused transactions.
     pub txn_count: u64,
-    /// Cluster time at that revision. All expiry rules use it.
+    /// Cluster time at the view's revision. All expiry rules use this time.
     pub now: UnixMs,
     /// The deciding node's own clock. It is used only for dates shown to people, see [`clamp_display_time`].
     pub clock: UnixMs,
-    /// True if the clocks of most voters agree with `clock`. It is then used even if cluster time is ahead of it.
+    /// True if the clocks of most voters agree with `clock`. In that case `clock` is used even if cluster time is ahead of it.
     pub clock_confirmed: bool,
     /// Set when a decision is repeated after it failed with [`NEEDS_RSA_KEY`]. Generating an RSA key here would take too long.
     pub rsa_key: Option<&'a SecretBytes>,
     /// Set when a decision is repeated after it failed with [`NEEDS_HSM_KEY`].
     pub hsm_key: Option<&'a TestedHsmKey>,
-    /// The revision that the second region is known to have. It is 0 until that region was asked, and the maximum value if there is
-    /// no second region.
+    /// The revision that the second region is known to have reached. It is 0 until this node has asked that region. If there is no
+    /// second region, it is the maximum value.
     pub second_region_revision: Revision,
     pub unreadable_records: &'a dyn UnreadableRecordObserver,
 }
 
-/// A shown date is at most this far ahead of cluster time, in milliseconds: two ticks.
+/// How far a displayed date may be ahead of cluster time, in milliseconds. This equals two one-minute ticks of cluster time.
 pub const AHEAD_MS_MAX: u64 = 120_000;
 
-/// A page of a list ends once its records have this many bytes. The response can be twice as large, because it spells out names. A
-/// gRPC message holds 4 MiB.
+/// A page of a list ends once its records total this many bytes. The response can be twice as large, because it contains full names.
+/// It must still fit into a gRPC message, which holds 4 MiB.
 const LIST_PAGE_BYTES_MAX: usize = 1 << 20;
 
 impl<'a> TxnContext<'a> {
@@ -198,16 +197,16 @@ impl<'a> TxnContext<'a> {
         EncryptedRecords { keyring: self.keyring, lineage: self.lineage }
     }
 
-    /// Decrypts a sealed record for a list. Reports an unreadable record and returns None, so that it does not hide the other
-    /// records.
+    /// Decrypts a sealed record for a list. If the record is unreadable, reports it and returns None, so that the other records can
+    /// still be listed.
     ///
     /// # Errors
-    /// If the record does not decrypt and the keyring has just been replaced. In that case the record may be intact.
+    /// Fails if the record does not decrypt and the keyring has just been replaced, because the record may then be intact.
     fn decrypt_or_skip<T: Canonical>(&self, key: &RecordKey, record: &Record) -> Result<Option<T>, InternalError> {
         self.skip_if_unreadable(key, record, self.encrypted_records().decrypt_and_parse(key, record))
     }
 
-    /// As [`TxnContext::decrypt_or_skip`], for a record that the caller has tried to read.
+    /// Like [`TxnContext::decrypt_or_skip`], but takes the result of the caller's own attempt to read the record.
     fn skip_if_unreadable<T>(
         &self,
         key: &RecordKey,
@@ -221,7 +220,8 @@ impl<'a> TxnContext<'a> {
         read.map(Some)
     }
 
-    /// Refuses new keys while the cluster might not open again: all custodians must have verified their shares.
+    /// Refuses new keys until all custodians have verified their shares. Before that, it is not certain that the cluster can be
+    /// unsealed again.
     fn check_shares_verified_for_new_keys(&self) -> Result<(), Error> {
         crate::decide::custody::verify_share::check_shares_verified(self.view)
     }
@@ -239,8 +239,8 @@ impl<'a> TxnContext<'a> {
     }
 }
 
-/// The date to show to people: the node's own `clock`, limited to [`AHEAD_MS_MAX`] after cluster time `now`. Cluster
-/// time moves only once a minute; a node's clock may be wrong.
+/// Returns the date to show to people. It uses the node's own `clock`, because cluster time advances only once a minute. That clock
+/// may be wrong, so the result is never more than [`AHEAD_MS_MAX`] after cluster time `now`.
 pub fn clamp_display_time(now: UnixMs, clock: UnixMs) -> UnixMs {
     clock.clamp(now, now.plus_ms(AHEAD_MS_MAX))
 }
@@ -252,7 +252,7 @@ pub struct IdempotencyKey {
     pub id: RequestId,
     /// SHA-256 of `body`.
     pub hash: Digest,
-    /// The request without its id, as the API that received it encodes it.
+    /// The request without its id, in the encoding of the API that received it.
     pub body: Arc<[u8]>,
 }
 
@@ -262,7 +262,7 @@ impl IdempotencyKey {
     }
 }
 
-/// What a transaction carries beside the records of its decision.
+/// The data that a transaction carries in addition to the records that the decision writes.
 #[derive(Clone, Default)]
 pub struct TxnMetadata {
     pub request: Option<IdempotencyKey>,

@@ -32,20 +32,20 @@ const TABLES: [Table; 9] = [
     Table::Alias,
 ];
 const FORMAT: u16 = 1;
-/// The full name of an alias is the longest. Below feature level 8, no name has more than 255 bytes.
+/// Maximum length of a former name, in bytes. The longest names are full alias names. Below feature level 8, no name exceeds 255 bytes.
 const FORMER_NAME_BYTES_MAX: usize = 384;
 /// Maximum number of names that the administrators of one tenant can permanently add to the state.
 pub(super) const GRANTED_NAMES_MAX: u32 = 65_536;
 
 pub enum AuditableName {
     Key(KeyName),
-    /// A version number above [`VERSIONS_MAX`]. Lower numbers are always tried.
+    /// A version number above [`VERSIONS_MAX`]. Lower numbers need not be listed, because a search for audit tags always tries them.
     Version(u32),
     Alias(AliasName),
     Object(ObjectPath),
     /// A present or former holder of roles or grants.
     Holder(Grantee),
-    /// The keys that a caller may use. They need not exist.
+    /// The keys that a grant covers. These keys need not exist.
     Grant(KeyGrant),
     /// A denied certificate.
     Certificate(KeyHash),
@@ -86,7 +86,8 @@ impl Canonical for FormerName {
     }
 }
 
-/// Stores a name that this transaction removes, unless it is stored already or the feature level is too low.
+/// Preserves a name that this transaction removes, so that audit tags can still be matched to it. Does nothing if the name is already
+/// preserved or the feature level is too low.
 pub(super) fn keep_former_name(txn_ctx: &TxnContext<'_>, draft: &mut TxnDraft<'_, '_>, text: String, drbg: &mut Drbg) {
     let record_key = txn_ctx.keyring.former_name_record_key(&text);
     if FeatureLevel::from_view(txn_ctx.view) >= FeatureLevel::TEAMS && txn_ctx.view.version(&record_key) == 0 {
@@ -94,8 +95,9 @@ pub(super) fn keep_former_name(txn_ctx: &TxnContext<'_>, draft: &mut TxnDraft<'_
     }
 }
 
-/// Stores and counts the names that a tenant's administrator uses for the first time. This is done when a grant is added, not when
-/// it is removed. A removal must never be refused, and must never drop a name that the audit log needs.
+/// Stores the names that a tenant's administrator uses for the first time, and counts them against the tenant's limit. This happens
+/// when a grant is added instead of when it is removed. A removal must never be refused because of the limit, and must never drop a
+/// name that the audit log needs.
 pub(super) fn charge_granted_names(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -151,8 +153,8 @@ pub fn list_auditable_names(
     Ok(AuditableNameList { names, next })
 }
 
-/// Returns a key that sorts before all records of a table, because no tag is all zeroes. In the material table, the key skips all
-/// records that do not belong to an object.
+/// Returns the record key at which a scan of `table` starts. Normally this is the all-zero key, which sorts first because no tag is
+/// all zeroes. In the material table, the returned key skips all records that do not belong to a managed object.
 fn table_start_key(table: Table) -> RecordKey {
     if table == Table::Material { RecordKey::from_hash(table, [0xff; 32]) } else { RecordKey::singleton(table) }
 }

@@ -1,6 +1,6 @@
 //! Operations on managed objects. Each object has a main record, a record for its material, and one record per name. When an object
-//! is destroyed, its record moves out of the tenant's collection. Searches then no longer read it, but the audit log can still name
-//! it.
+//! is destroyed, its main record moves out of the tenant's collection. Searches then skip the object, but its audit records can
+//! still be matched to its name.
 
 use super::draft::TxnDraft;
 use super::key_policy::rely_on_key_rules;
@@ -54,7 +54,7 @@ pub(super) fn generate_symmetric_material(spec: &ObjectSpec, drbg: &mut Drbg) ->
     let fits = match (spec.kind, spec.algorithm) {
         // 512 bits: two keys for XTS.
         (ObjectKind::SymmetricKey, AES) => [128, 192, 256, 512].contains(&bits),
-        // HMAC, Blowfish to Twofish, ChaCha20: any random bytes are a key.
+        // KMIP's numbers for the HMACs, the ciphers from Blowfish to Twofish, and ChaCha20. Any random bytes are a valid key for these.
         (ObjectKind::SymmetricKey, 0x07..=0x0b | 0x10..=0x19 | 0x1c | 0x1e) => {
             bits.is_multiple_of(8) && (16..=GENERATED_BYTES_MAX).contains(&(bits / 8))
         }
@@ -102,7 +102,8 @@ fn store_new_object<A: Action<On = Segment>>(
     write_object_and_finish(txn_ctx, draft, object, txn_metadata, drbg)
 }
 
-/// A client can claim any length for a key that it registers. The claim counts only if the material does not show the length.
+/// Returns the key length in bits, measured from the material. A client can claim any length when it registers a key, so the claimed
+/// length is used only if the material does not show the length.
 fn measure_length_bits(spec: &ObjectSpec, material: &SecretBytes) -> u32 {
     let bits = match spec.kind {
         _ if spec.wrapped => None,
@@ -129,7 +130,7 @@ pub(super) fn check_object_against_rules<A: Action<On = Segment>>(
     rules.find_rules_broken_by_object(properties).next().map_or(Ok(()), |rule| Err(rule.into()))
 }
 
-/// The record that it returns has no metadata yet.
+/// Builds the record of a new object. The returned record has no metadata yet.
 pub(super) fn begin_new_object<A: Action<On = Segment>>(
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<A>,
@@ -207,7 +208,8 @@ pub fn revoke_object(
     advance_object_state(txn_ctx, &permit, state, txn_metadata, drbg)
 }
 
-/// Setting the current state again is not an error. KMIP has no request ids, so a client repeats a call whose answer was lost.
+/// Changes an object's state. Setting the current state again is not an error, because KMIP has no request ids and a client repeats
+/// a call if the response was lost.
 fn advance_object_state<A: Action<On = ObjectPath>>(
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<A>,
@@ -315,7 +317,7 @@ pub(super) fn write_object_and_finish(
     Ok(draft.finish_into_decision(txn_metadata, &bytes, object, drbg))
 }
 
-/// Also finds a destroyed object.
+/// Reads an object's record, even if the object is destroyed.
 pub fn read_live_or_destroyed_object(
     txn_ctx: &TxnContext<'_>,
     path: &ObjectPath,
@@ -334,7 +336,7 @@ pub(super) fn read_live_object(txn_ctx: &TxnContext<'_>, path: &ObjectPath) -> R
     Ok(found.ok_or(InvalidRequest::NotFound)?)
 }
 
-/// The object of the permit, with its material.
+/// Reads the object that the permit names, together with its material.
 pub fn read_object_with_material<A: Action<On = ObjectPath>>(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<A>,
@@ -352,7 +354,7 @@ pub fn read_object_with_material<A: Action<On = ObjectPath>>(
 #[derive(Clone)]
 pub enum ObjectQuery {
     ByName(String),
-    /// At most this many objects, in no meaningful order, after the page that ended at this tag.
+    /// One page of objects, in no meaningful order. The fields are the maximum count and the tag at which the previous page ended.
     Page(usize, Option<[u8; 32]>),
 }
 

@@ -1,7 +1,7 @@
 //! The records of rotations that wait until their new version is backed up or replicated.
 //!
-//! They are separate from the keys' records, so that nodes find them without reading all keys, and 0.4.0 can still open each key
-//! in a snapshot.
+//! These records are separate from the key records for two reasons. Nodes can find them without reading all keys, and release 0.4.0
+//! can still read every key in a snapshot.
 
 use super::TxnContext;
 use super::approvals::current_generation;
@@ -15,7 +15,7 @@ use crate::time::UnixMs;
 
 const FORMAT: u16 = 1;
 const PENDING_ROTATIONS: Collection = Collection { table: Table::Ticket, tenant: TenantTag([1; 16]) };
-/// For this long after a rotation has finished, in cluster time, another call by its requester counts as a retry.
+/// If the requester calls again within this time after the rotation has finished, the call counts as a retry. Measured in cluster time.
 const REPEAT_WITHIN_MS: u64 = 15 * 60_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct PendingRotation {
     pub version: u32,
     /// The last caller who requested the rotation and has not yet received a success response. None for a scheduled rotation.
     pub requester: Option<SpiffeId>,
-    /// Set once a node has made the version primary by itself.
+    /// When a node made the version primary in the background. None until that happens.
     pub finished_at: Option<UnixMs>,
 }
 
@@ -45,13 +45,14 @@ impl PendingRotation {
         Ok(Some(if is_from_before_recovery { PendingRotation { requester: None, ..pending } } else { pending }))
     }
 
-    /// False once the version is primary, or an import has added a later one.
+    /// True while this rotation's version is still the key's next version. That ends when it becomes primary, or an import adds a
+    /// later one.
     pub(super) fn is_unfinished(&self, key: &KeyRecord) -> bool {
         key.prepared_next_version().is_some_and(|next| next.number == self.version)
     }
 
-    /// False while the key, its primary version or the new version is disabled: finishing must not undo an administrator's
-    /// decision.
+    /// True if the rotation is unfinished and may be finished. False while the key, its primary version or the new version is disabled,
+    /// because finishing the rotation must not undo an administrator's decision.
     pub(super) fn is_waiting(&self, key: &KeyRecord) -> bool {
         self.is_unfinished(key) && key.version_for_encryption().and(key.version_for_decryption(self.version)).is_ok()
     }
@@ -86,7 +87,7 @@ pub fn has_waiting_rotation(txn_ctx: &TxnContext<'_>, key: &KeyRecord) -> bool {
         && matches!(PendingRotation::find(txn_ctx, &key.name), Ok(Some(pending)) if pending.is_waiting(key))
 }
 
-/// Up to `limit` records with their tags. None for a record that cannot be read.
+/// Returns up to `limit` pending rotations, each with its record tag. An unreadable record is returned as None.
 pub fn scan_pending_rotations(
     txn_ctx: &TxnContext<'_>,
     after: Option<[u8; 32]>,

@@ -50,14 +50,14 @@ impl Canonical for RequestRecord {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredOutcome {
-    /// A key record for calls on keys, the seal epoch for `SealAll`, else empty.
+    /// The encoded outcome: a key record for calls on keys, the seal epoch for `SealAll`, and empty for other calls.
     pub outcome: Vec<u8>,
-    /// Version of the transaction that carried it out.
+    /// The version of the transaction that executed the request.
     pub version: Version,
 }
 
-/// The outcome of a request that this caller made before, if it has not expired. Needs a permit, so that a caller
-/// without rights learns nothing.
+/// Returns the stored outcome if this caller has made the same request before and the outcome has not expired. The function requires
+/// a permit, so that a caller without rights learns nothing.
 ///
 /// # Errors
 /// `RequestReused` if the id belongs to another request.
@@ -83,7 +83,7 @@ pub fn find_stored_outcome<A: Action>(
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ExpiredRequests {
-    /// Each with the version of its record.
+    /// The key and the version of each expired request record.
     pub records: Vec<(RecordKey, Version)>,
     /// Where to continue, if there may be more.
     pub next: Option<[u8; 32]>,

@@ -1,4 +1,5 @@
-//! Destroyed objects whose material is still kept: an administrator restores them, or the schedule deletes it after the wait.
+//! Destroyed objects whose material is still kept. An administrator can restore such an object during the waiting period. After that
+//! period, a scheduled task deletes the material.
 
 use super::draft::TxnDraft;
 use super::objects::{delete_object_material, set_metadata_and_name_records, write_object_and_finish};
@@ -44,7 +45,7 @@ pub struct RestorableObjectList {
     pub next: Option<[u8; 32]>,
 }
 
-/// Leaves out records that cannot be read: the others must stay restorable.
+/// Lists restorable objects. Skips unreadable records, so that the other objects can still be found and restored.
 pub fn list_restorable_objects(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ListRestorableObjects>,
@@ -64,7 +65,7 @@ pub fn list_restorable_objects(
     RestorableObjectList { objects, next: None }
 }
 
-/// Up to `limit` restorable objects of all tenants, with their record keys. None for a record that cannot be read.
+/// Returns up to `limit` restorable objects from all tenants, each with its record key. An unreadable record is returned as None.
 pub fn scan_all_tenants_restorable_objects(
     txn_ctx: &TxnContext<'_>,
     after: Option<RecordKey>,
@@ -79,7 +80,7 @@ pub fn scan_all_tenants_restorable_objects(
         .collect()
 }
 
-/// Deletes the material of a destroyed object. None if its wait is not over.
+/// Deletes the material of a destroyed object. Returns None if the object's waiting period is not over.
 pub fn delete_object_material_if_due(
     txn_ctx: &TxnContext<'_>,
     path: &ObjectPath,

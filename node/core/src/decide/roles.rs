@@ -29,7 +29,7 @@ use crate::txn::Precondition;
 pub const DENIED_MAX: usize = 4_096;
 /// Maximum number of certificates that one administrator can deny.
 const DENIED_BY_ONE_MAX: usize = DENIED_MAX / 4;
-/// Role bindings that one read returns in the search for another administrator.
+/// How many role bindings are read per batch when searching for another administrator.
 const ROLE_BINDINGS_AT_ONCE: usize = 64;
 
 /// All rights of one grantee.
@@ -74,8 +74,8 @@ impl CallerRoles {
         CallerRoles { grantee, kinds, grants }
     }
 
-    /// Returns the rights that `GetRole` and `ListRoles` show. Those calls have no fields for `reencrypt` and `administer`. Returns
-    /// None if the grantee has no other rights.
+    /// Returns the rights that `GetRole` and `ListRoles` show. This omits `reencrypt` and `administer`, because those calls have no
+    /// fields for them. Returns None if no rights remain.
     pub fn without_rights_unknown_to_roles(&self) -> Option<CallerRoles> {
         let known = |grant: &KeyGrant| grant.with_uses(grant.uses.difference(UseSet::UNKNOWN_TO_ROLES));
         let grants = self.grants.iter().filter_map(known).collect();
@@ -88,8 +88,8 @@ impl CallerRoles {
     }
 }
 
-/// Identifies a change of rights by the grantee, its cluster roles, and the rights that it gains and loses. Unchanged grants are
-/// left out, because any team can change them while the call waits for approvals.
+/// Returns a digest of a rights change. It covers the grantee, its cluster roles, and the rights that it gains and loses. Unchanged
+/// grants are left out, because any team can change them while the call waits for approvals.
 pub fn digest_rights_change(before: Option<&CallerRoles>, after: &CallerRoles) -> Digest {
     let mut texts = subject::changed_right_texts(before, Some(after));
     texts.extend(after.roles_except_key_user().iter().map(|kind| kind.as_str().to_owned()));
@@ -167,12 +167,12 @@ fn rights_unknown_to_roles(grants: &[KeyGrant]) -> Vec<KeyGrant> {
     grants.iter().filter_map(|grant| grant.with_uses(grant.uses.intersection(UseSet::UNKNOWN_TO_ROLES))).collect()
 }
 
-/// What `DeleteRole` takes from a grantee.
+/// Which rights `DeleteRole` removes from a grantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleDeletion {
     Everything,
-    /// Only the rights that `GetRole` shows. A program that reads a role and removes its last right does not know about other
-    /// rights.
+    /// Removes only the rights that `GetRole` shows. A program that reads a role and removes the last visible right cannot see the
+    /// grantee's other rights, so those are kept.
     RightsKnownToRoles,
 }
 
@@ -231,7 +231,7 @@ pub(super) fn write_roles_and_grants<A: Action>(
     }
 
     let record_key = RoleBinding::record_key(identity);
-    // Written even if it is unchanged: the revision of a role must rise when its last grant is deleted.
+    // Write the role binding even if it is unchanged, because the role's revision must increase when its last grant is deleted.
     if roles.is_empty() {
         draft.delete(record_key);
     } else {
@@ -240,7 +240,7 @@ pub(super) fn write_roles_and_grants<A: Action>(
     Ok(())
 }
 
-/// The roles of a grantee, with these grants in place of its own.
+/// Reads a grantee's cluster roles, and combines them with the given grants instead of the stored grants.
 pub(super) fn read_roles_and_attach_grants(
     view: &dyn RecordView,
     grantee: &Grantee,
@@ -249,7 +249,7 @@ pub(super) fn read_roles_and_attach_grants(
     Ok(CallerRoles::new(grantee.clone(), read_cluster_roles(view, grantee)?.0, grants))
 }
 
-/// Also returns the version of the roles' record, or 0 if there is no record.
+/// Returns the grantee's cluster roles and the version of their record. The version is 0 if there is no record.
 fn read_cluster_roles(view: &dyn RecordView, grantee: &Grantee) -> Result<(RoleSet, Version), InternalError> {
     let Some(identity) = grantee.as_identity() else { return Ok((RoleSet::default(), 0)) };
     let role_binding = encrypted_records::read_clear::<RoleBinding>(view, &RoleBinding::record_key(identity))?;
@@ -323,7 +323,8 @@ pub fn read_roles_and_grants(
     Ok((!role.kinds.is_empty()).then_some((role, roles_version.max(grants_version))))
 }
 
-/// Position in the list of roles: first identities with cluster roles, then those that are only key users.
+/// A position in the list of roles. The list starts with the identities that have cluster roles, followed by those that are only
+/// key users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleCursor {
     /// After this role binding.
@@ -352,14 +353,14 @@ impl Canonical for RoleCursor {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoleList {
-    /// Each with the newest version among its records.
+    /// Each grantee's rights, with the newest version among the records that store those rights.
     pub roles: Vec<(CallerRoles, Version)>,
     /// Where the next page begins, if there may be one.
     pub next: Option<RoleCursor>,
 }
 
-/// Roles after `after`. Reads at most `limit` records, or as many as fit into an answer. So a page may be empty
-/// although more pages follow.
+/// Lists roles, starting after the cursor `after`. Reads up to `limit` records, and stops earlier if the response is full. The limit
+/// counts records instead of listed roles, so a page may be empty although more pages follow.
 pub fn list_roles(
     txn_ctx: &TxnContext<'_>,
     after: Option<RoleCursor>,
@@ -423,7 +424,7 @@ fn list_key_users_without_cluster_role(
     Ok(RoleList { roles, next: None })
 }
 
-/// True if an answer should hold no more roles. Assumes names of the greatest length.
+/// True if the response has no room for more roles. The estimate assumes that every name has the maximum length.
 fn is_page_full(roles: &[(CallerRoles, Version)]) -> bool {
     roles.iter().map(|(role, _)| role.grants.len()).sum::<usize>() * GRANT_BYTES_MAX >= LIST_PAGE_BYTES_MAX
 }
@@ -432,8 +433,8 @@ fn parse_role_binding(value: &[u8]) -> Result<RoleBinding, InternalError> {
     RoleBinding::from_bytes(value).map_err(undecodable_record_error)
 }
 
-/// Refuses a change that would leave the cluster without an administrator, or with too few custodians to unseal it.
-/// Removes what belonged to a role that is lost.
+/// Refuses a change that would leave the cluster without an administrator, or with too few custodians to unseal it. Also cleans up
+/// state that depends on a role that the identity loses.
 fn check_and_clean_up_lost_roles<A: Action>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -457,8 +458,8 @@ fn check_and_clean_up_lost_roles<A: Action>(
     Ok(())
 }
 
-/// Voids a resharing that names an identity as new holder after it has lost the custodian role: otherwise the resharing
-/// would give the role back.
+/// Voids a pending resharing if one of its new holders loses the custodian role. Otherwise, finishing the resharing would give the
+/// role back to that identity.
 fn void_resharing_naming_holder(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -479,8 +480,8 @@ fn void_resharing_naming_holder(
     Ok(())
 }
 
-/// A precondition on some other administrator's record: if two administrators remove themselves at the same time, one
-/// of them fails.
+/// Returns a precondition that another administrator's role binding is unchanged. If two administrators remove themselves at the same
+/// time, the precondition makes one of the two calls fail.
 fn other_administrator_precondition(txn_ctx: &TxnContext<'_>, identity: &Identity) -> Result<Precondition, Error> {
     let mut after = None;
     loop {
@@ -496,8 +497,8 @@ fn other_administrator_precondition(txn_ctx: &TxnContext<'_>, identity: &Identit
     }
 }
 
-/// Fails unless more than the threshold of other holders have the custodian role. With exactly the threshold, losing one more share
-/// would lock the cluster permanently. Adds the holders' role bindings as preconditions.
+/// Fails unless the number of other holders with the custodian role exceeds the threshold. If it only equaled the threshold, losing
+/// one more share would lock the cluster permanently. Adds preconditions on those holders' role bindings.
 fn check_enough_custodians_remain(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,

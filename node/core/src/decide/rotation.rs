@@ -23,23 +23,24 @@ use crate::spiffe::SpiffeId;
 use crate::time::UnixMs;
 use crate::txn::Txn;
 
-/// The request is valid. Commit [`prepare_rotation`], and then [`continue_rotation`].
+/// Signals that the request is valid but needs a prepared version. Commit [`prepare_rotation`], and then [`continue_rotation`].
 pub const NEEDS_PREPARED_VERSION: Error = Error::Internal(InternalError("a key version was not prepared beforehand"));
 pub const WAITS_FOR_BACKUP: Error = Error::InvalidRequest(InvalidRequest::FailedPrecondition(
     "the key is not rotated yet, because the rule rotate_after_backup waits for a verified backup of the new version; check \
      claviger-backup with `claviger doctor`, and then repeat the call, which will not add another version",
 ));
-/// Decide again with a newer [`TxnContext::second_region_revision`].
+/// The second region does not have the new version yet. Repeat the decision with a newer [`TxnContext::second_region_revision`].
 pub const WAITS_FOR_SECOND_REGION: Error = Error::InvalidRequest(InvalidRequest::FailedPrecondition(
     "the key is not rotated yet, because the rule rotate_after_backup waits until the second region has the new version; check \
      its nodes with `claviger doctor`, and then repeat the call, which will not add another version",
 ));
 
-/// Makes a new version, or the key's prepared next version, primary. Older versions still decrypt. A key in an HSM must already
-/// have a next version, because a rotation does not create one.
+/// Rotates a key. The key's prepared next version becomes primary, or else a new version does. Older versions still decrypt. A key in
+/// an HSM must already have a next version, because a rotation does not create one.
 ///
 /// # Errors
-/// `NotFound`, `Disabled`, `TooMany`; `FailedPrecondition` if a program would restart a key that was stopped; the three constants above.
+/// `NotFound`, `Disabled`, `TooMany`. `FailedPrecondition` if the primary version cannot encrypt and the caller is not an
+/// administrator. Also `NEEDS_PREPARED_VERSION`, `WAITS_FOR_BACKUP` and `WAITS_FOR_SECOND_REGION`.
 pub fn rotate_key(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RotateKey>,
@@ -83,7 +84,7 @@ pub fn prepare_rotation(
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
     let rotation = Rotation::for_caller(txn_ctx, &permit)?;
-    // Another call came first.
+    // A concurrent call has already rotated the key or prepared a version, so add nothing.
     if rotation.key.primary != old_primary || rotation.keeps_next_version() {
         return Ok(rotation.draft.finish_into_decision(metadata, &[], rotation.key, drbg));
     }
@@ -102,7 +103,8 @@ pub fn force_rotation(
     rotation.advance_primary(txn_ctx.display_time(), metadata, drbg)
 }
 
-/// Rotates a key that is due, or prepares its rotation. None if a rotation waits already, or if the old server shares the key.
+/// Rotates a key that is due, or prepares its rotation. Returns None if a rotation is already waiting, or if the key is shared with
+/// the old Vault server.
 pub(super) fn rotate_by_schedule(
     txn_ctx: &TxnContext<'_>,
     key: KeyRecord,
@@ -124,7 +126,7 @@ pub(super) fn rotate_by_schedule(
     }
 }
 
-/// Finishes a waiting rotation without its caller. None if the key has no such rotation.
+/// Finishes a waiting rotation in the background, without its requester. Returns None if the key has no such rotation.
 pub fn finish_waiting_rotation(
     txn_ctx: &TxnContext<'_>,
     name: &KeyName,
@@ -166,7 +168,7 @@ pub fn delete_obsolete_rotation(
     Ok(Some(build_background_txn(txn_ctx, Vec::new(), Vec::new(), deletes, drbg)))
 }
 
-/// Passes if the rule is off.
+/// Checks that a backup and the second region hold the key's next version. Always succeeds if `rotate_after_backup` is off.
 ///
 /// # Errors
 /// [`WAITS_FOR_BACKUP`], [`WAITS_FOR_SECOND_REGION`].
@@ -187,13 +189,13 @@ pub fn check_next_version_is_safe(txn_ctx: &TxnContext<'_>, key: &KeyRecord) -> 
     Ok(())
 }
 
-/// One key while its rotation is decided.
+/// The working state for deciding the rotation of one key.
 struct Rotation<'d, 'a> {
     txn_ctx: &'d TxnContext<'a>,
     draft: TxnDraft<'d, 'a>,
     key: KeyRecord,
     pending: Option<PendingRotation>,
-    /// True if the rule is on, and not overridden.
+    /// True if the rule `rotate_after_backup` is on, and this rotation does not override it.
     must_wait: bool,
     is_forced: bool,
 }
@@ -231,8 +233,8 @@ impl<'d, 'a> Rotation<'d, 'a> {
         self.pending.as_ref().is_some_and(|pending| pending.is_unfinished(&self.key))
     }
 
-    /// True for a signing key that publishes each version one rotation ahead. Even if an import has replaced the next version, a
-    /// scheduled rotation must not make an unpublished version sign.
+    /// True for a signing key that publishes each version one rotation before it signs. This stays true if an import has replaced the next
+    /// version, because a scheduled rotation must never start signing with an unpublished version.
     fn keeps_next_version(&self) -> bool {
         let has_schedule = !self.key.algorithm.names_version_in_outputs() && self.key.policy.rotation.is_some();
         !self.is_pending() && (self.key.prepared_next_version().is_some() || has_schedule)
@@ -273,7 +275,7 @@ impl<'d, 'a> Rotation<'d, 'a> {
         self.finish(metadata, drbg)
     }
 
-    /// Returns the number of the new version.
+    /// Adds a next version to the key, and returns its number.
     fn add_next_version(&mut self, now: UnixMs, drbg: &mut Drbg) -> Result<u32, Error> {
         let primary = self.key.primary;
         generate_new_primary_version(self.txn_ctx, &mut self.draft, &mut self.key, now, drbg)?;
@@ -308,7 +310,7 @@ impl<'d, 'a> Rotation<'d, 'a> {
     }
 
     fn finish(mut self, metadata: TxnMetadata, drbg: &mut Drbg) -> Result<Decision<KeyRecord>, Error> {
-        // A record that is still pending belongs to a later rotation.
+        // Delete the pending rotation record only if it is finished. An unfinished record belongs to a later rotation.
         if self.pending.is_some() && !self.is_pending() {
             self.draft.delete(PendingRotation::record_key(self.txn_ctx, &self.key.name));
         }

@@ -149,14 +149,14 @@ pub fn set_security_key_policy(
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
 
-/// Removes the keys of an identity that stops being an administrator. Otherwise they would count again if another person got the
-/// same name and role.
+/// Removes the security keys of an identity that stops being an administrator. Otherwise the keys would become valid again if another
+/// person got the same name and role.
 pub(super) fn remove_security_keys_of_former_admin(
     view: &dyn RecordView,
     draft: &mut TxnDraft<'_, '_>,
     holder: &Identity,
 ) -> Result<(), InternalError> {
-    // Members below that level cannot read a precondition on this table.
+    // Nodes below this feature level cannot read a precondition on the security keys table.
     if FeatureLevel::from_view(view) >= FeatureLevel::SECURITY_KEYS {
         draft.require_unchanged(&SecurityKeys::record_key());
     }
@@ -174,7 +174,7 @@ fn is_cluster_or_tenant_administrator(txn_ctx: &TxnContext<'_>, identity: &Ident
         || has_administer(&read_grants_of(txn_ctx, &identity.clone().into())?))
 }
 
-/// True if custodians must approve the call in place of a security key, which may be lost.
+/// True if the call needs custodians' approval instead of a security key confirmation, because the security key may have been lost.
 pub(super) fn needs_custodians_in_place_of_key(
     view: &dyn RecordView,
     operation: Operation,
@@ -198,7 +198,7 @@ pub(super) fn check_security_key_confirmation(
 
     // The call that turns on the requirement must be confirmed too. This proves that its caller has a working security key.
     let required = record.required.is_some() || operation == Operation::SetSecurityKeyPolicy;
-    // Custodians agree to new shares with their old ones. A lost security key must not delay that.
+    // Custodians agree to new shares by signing with their old shares. A lost security key must not delay their consent.
     let by_custodians =
         operation == Operation::ConsentToResharing || needs_custodians_in_place_of_key(txn_ctx.view, operation)?;
     let Some(requester) = requester.as_identity().filter(|_| required && !by_custodians) else { return Ok(()) };
@@ -216,7 +216,7 @@ pub(super) fn check_security_key_confirmation(
     }
 
     let confirmation = confirmation.ok_or(InvalidRequest::Unconfirmed)?;
-    // Cluster time may have run ahead, so the node's clock decides.
+    // Compare with the node's clock instead of cluster time, because cluster time may have run ahead.
     if confirmation.time.0.abs_diff(txn_ctx.clock.0) > CONFIRMATION_MS_MAX {
         return Err(ConfirmationRefused::OtherTime.into());
     }

@@ -1,5 +1,5 @@
-//! Texts for the subjects of audit records other than keys. An audit record has only the tag of the text. Never change
-//! these texts: a search in old logs looks for their tags.
+//! Texts that describe the subject of an audit record when that subject is not a key. An audit record stores only the text's tag
+//! (an HMAC). Never change these texts: a search in old logs computes the tags from them.
 
 use crate::credential::CredentialId;
 use crate::decide::{BackupProblem, CallerRoles, UpdateKeyPolicyRequest, UpdateKeyRequest, UpdateTenantRequest};
@@ -12,7 +12,7 @@ use std::fmt::Display;
 
 const NUMBER_MAX: u64 = VERSIONS_MAX as u64;
 const VERBS: [&str; 2] = ["gave", "took"];
-/// Rights are recorded in pairs, so that a search has few texts to try.
+/// Related rights are recorded together as one text. This keeps the number of texts small, and an audit search must try all of them.
 const PAIRS: [&[GrantUse]; 7] = [
     &[GrantUse::Encrypt, GrantUse::Decrypt],
     &[GrantUse::Sign, GrantUse::Verify],
@@ -28,9 +28,9 @@ const RULE_SWITCHES: [&str; 5] =
     ["rotate_after_backup", "forbid_exportable", "forbid_import", "require_hsm", "shared_with_old_server"];
 const OBJECT_USES: &[&str] = &["create", "use", "create,use", "export", "destroy", "export,destroy"];
 
-/// The detail of a `SetIssuerKeys` that changes the keys.
+/// The audit text for a `SetIssuerKeys` call that changes the keys.
 pub const REPLACED_KEYS: &str = "replaced keys";
-/// The reasons for refusing a token whose secret or signature is valid.
+/// The audit texts for tokens that are refused although their secret or signature is valid.
 const TOKEN_REFUSALS: [(TokenRefused, &str); 7] = [
     (TokenRefused::Expired, "token expired"),
     (TokenRefused::CredentialExpired, "credential expired"),
@@ -50,7 +50,7 @@ pub fn all_token_texts() -> impl Iterator<Item = String> {
     TOKEN_REFUSALS.into_iter().map(|(_, text)| text).chain([REPLACED_KEYS]).map(str::to_owned)
 }
 
-/// The detail of a `ConfirmSnapshot` that reports a problem.
+/// Returns the audit text for a `ConfirmSnapshot` call that reports a problem.
 pub fn for_backup_problem(problem: BackupProblem) -> &'static str {
     match problem {
         BackupProblem::LostChanges => "a backup holds lost changes",
@@ -69,7 +69,7 @@ pub fn for_node(node: NodeId) -> String {
     format!("node {node}")
 }
 
-/// All certificates with that public key.
+/// Returns the audit text that stands for all certificates with this public key.
 pub fn for_certificate(key: &KeyHash) -> String {
     format!("certificate {key}")
 }
@@ -82,12 +82,12 @@ pub fn for_issuer(name: &Segment) -> String {
     format!("issuer {name}")
 }
 
-/// One version of a key, or all of them.
+/// Returns the audit text for one version of a key, or for all versions if `number` is None.
 pub fn for_key_version(number: Option<u32>) -> String {
     number.map_or_else(|| "all versions".to_owned(), |number| format!("version {number}"))
 }
 
-/// What an update of a key sets, one text for each field.
+/// Returns one audit text for each field that a key update sets.
 pub fn for_key_update(update: &UpdateKeyRequest) -> Vec<String> {
     let labels = update.labels.as_ref().map(|_| "set labels".to_owned());
     let lowest = update.min_decrypt.map(|number| setting_text("min_decrypt_version", Some(number.into())));
@@ -173,7 +173,8 @@ pub fn for_grant_scope(grant: &KeyGrant) -> String {
     format!("tenants/{}/keys/{}", grant.tenant, grant.keys)
 }
 
-/// The texts whose tags a record about this key may hold: its name, every right that covers it, and changes of its aliases.
+/// Returns every text whose tag may appear in an audit record about this key. The texts are the key's name, every right that covers
+/// the key, and changes of its aliases.
 pub fn all_texts_about_key(key: &KeyName) -> Vec<String> {
     let name = key.key.as_str();
     let tenant = &key.tenant;
@@ -188,7 +189,7 @@ pub fn all_texts_about_key(key: &KeyName) -> Vec<String> {
         .collect()
 }
 
-/// The keys that an alias pointed to before and after a change.
+/// Returns the audit texts for the keys that an alias pointed to before and after a change.
 pub fn for_alias_change(old: Option<&KeyName>, new: Option<&KeyName>) -> Vec<String> {
     old.map(|key| format!("from {key}")).into_iter().chain(new.map(|key| format!("to {key}"))).collect()
 }
@@ -200,7 +201,7 @@ pub fn tenant_named_in(text: &str) -> Option<Segment> {
     tenant.parse().ok()
 }
 
-/// Every text about a right to use `key`, which may be any text of [`for_grant_scope`].
+/// Returns every audit text about a right to use `key`. `key` may be any text that [`for_grant_scope`] returns.
 pub fn all_key_right_texts(key: &str) -> impl Iterator<Item = String> {
     let all = if key.ends_with("/objects/*") { OBJECT_USES } else { KEY_USES };
     VERBS.iter().flat_map(move |verb| all.iter().map(move |uses| format!("{verb} {uses} {key}")))

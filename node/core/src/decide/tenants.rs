@@ -13,10 +13,10 @@ use crate::policy::{Permit, SetObjectQuota, UpdateTenant};
 use crate::record::{Collection, Table};
 use crate::txn::Precondition;
 
-/// The number of live plus restorable objects may reach the object quota times this factor.
+/// Live and restorable objects together are limited to the tenant's object quota multiplied by this factor.
 const STORED_OBJECTS_PER_QUOTA: u32 = 10;
 
-/// None keeps a setting, and 0 removes it.
+/// A change to a tenant's settings. For each field, None keeps the setting, and 0 removes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UpdateTenantRequest {
     pub rotation_period_ms: Option<u64>,
@@ -40,7 +40,7 @@ pub fn tenant_exists(txn_ctx: &TxnContext<'_>, tenant: &Segment) -> bool {
         || txn_ctx.view.record(&txn_ctx.keyring.tenant_policy_record_key(tenant)).is_some()
 }
 
-/// 0 removes the quota.
+/// Sets the tenant's object quota. A value of 0 removes the quota.
 pub fn set_object_quota(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<SetObjectQuota>,
@@ -76,7 +76,7 @@ pub fn set_object_quota(
     Ok(draft.finish_into_decision(metadata, &bytes, policy, drbg))
 }
 
-/// Counts new objects against the quota, if there is one. A transaction can do this only once.
+/// Counts new objects against the tenant's quota, if it has one. Call this only once per transaction.
 pub(super) fn charge_object_quota(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -101,7 +101,7 @@ pub(super) fn charge_object_quota(
     if policy.restorable_objects.is_none() && txn_ctx.require_feature_level(FeatureLevel::TENANT_COUNTS).is_ok() {
         let restorable = Collection { table: Table::RestorableObject, tenant: txn_ctx.keyring.tenant_tag(tenant) };
         draft.add_precondition(Precondition::Members(restorable, txn_ctx.view.collection_version(&restorable)));
-        // A count that stopped early is not stored: it is above the limit.
+        // Counting stops early above the limit. Such an incomplete count is never stored, because the check below then fails.
         policy.restorable_objects = Some(count_records_until_over_limit(txn_ctx, &restorable, stored_max));
     }
 
@@ -164,7 +164,7 @@ pub fn update_tenant_policy(
     policy.rotation_period_ms = req.rotation_period_ms.unwrap_or(policy.rotation_period_ms);
     policy.destroy_wait_ms = req.destroy_wait_ms.unwrap_or(policy.destroy_wait_ms);
 
-    // Do not check unchanged defaults: they may have been set before the rule.
+    // Check only the defaults that change. An unchanged default may have been set before the key policy rule existed.
     let rules = rely_on_key_rules(txn_ctx, &mut draft, permit.scope())?;
     if ![0, before.rotation_period_ms].contains(&policy.rotation_period_ms) {
         rules.check_rotation_period(policy.rotation_period_ms)?;
@@ -200,7 +200,7 @@ pub fn update_tenant_policy(
     Ok(draft.finish_into_decision(metadata, &bytes, policy, drbg))
 }
 
-/// Stops counting soon after `most` is exceeded.
+/// Counts the records of a collection. Stops soon after the count exceeds `most`, so a result above `most` may be too low.
 fn count_records_until_over_limit(txn_ctx: &TxnContext<'_>, keys: &Collection, most: u32) -> u32 {
     const PAGE_RECORDS: usize = 256;
 
@@ -215,7 +215,7 @@ fn count_records_until_over_limit(txn_ctx: &TxnContext<'_>, keys: &Collection, m
     count
 }
 
-/// Counts a new key against the quota, if there is one, and returns the policy for it.
+/// Counts a new key against the tenant's quota, if it has one. Returns the tenant's policy.
 pub(super) fn charge_key_quota(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,

@@ -1,4 +1,4 @@
-//! Keeps a tenant's data readable for the Vault server with which the tenant shares its keys.
+//! During a migration, a tenant can share its keys with the old Vault server. This module keeps the tenant's data readable there.
 //!
 //! The old server never learns of a key or a version that is created here. It could later create its own key or version under the
 //! same name, and then neither server could read the other's data.
@@ -22,9 +22,10 @@ const NO_NEW_VERSION: InvalidRequest = InvalidRequest::FailedPrecondition(
      --tenant TENANT --shared-with-old-server=false`",
 );
 
-/// `assumed` is the migration state that the Transit API assumed when it chose the algorithm. It is None for the other APIs.
+/// Checks that the tenant's migration state allows a new key. `assumed` is the migration state that the Transit API assumed when it
+/// chose the algorithm. It is None for the other APIs.
 ///
-/// The caller's transaction must rely on the tenant's policy.
+/// The caller's transaction must have a precondition on the tenant's policy.
 pub(super) fn check_may_create_key(
     txn_ctx: &TxnContext<'_>,
     tenant: &Segment,
@@ -43,7 +44,8 @@ pub(super) fn check_may_create_key(
     }
 }
 
-/// Includes signing keys that were generated here, because a rollback copies them to the old server.
+/// True if Vault may also hold this key. That includes signing keys that were generated here, because rolling back the migration
+/// copies them to Vault.
 fn may_exist_in_vault(key: &KeyRecord) -> bool {
     key.algorithm.exists_in_vault() && !key.is_in_hsm()
 }
@@ -53,7 +55,8 @@ pub(super) fn is_shared_key(txn_ctx: &TxnContext<'_>, key: &KeyRecord) -> Result
     Ok(may_exist_in_vault(key) && read_tenant_policy(txn_ctx, &key.name.tenant)?.transit_move == TransitMove::Shared)
 }
 
-/// Adds a precondition, so that the transaction applies only if the tenant has not become shared in the meantime.
+/// Refuses to rotate a key that is shared with the old server. Also adds a precondition, so that the transaction fails if the tenant
+/// becomes shared in the meantime.
 pub(super) fn check_may_rotate(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,

@@ -13,12 +13,12 @@ use crate::error::{Error, InternalError, InvalidRequest};
 use crate::keys::key::KeyRecord;
 use crate::record::{RecordView, generation_base_revision};
 
-/// Small enough for clients that count from 1 to the newest version.
+/// The size of each generation's range of version numbers. It is kept small, because some clients loop from 1 to the newest version.
 const NUMBERS_PER_GENERATION: u64 = 100_000;
-/// A key can be rotated this often in one generation before it reaches the range of the next one.
+/// A key can be rotated at least this many times in one generation before its version numbers reach the next generation's range.
 const GAP_MIN: u64 = 10_000;
-/// Number of possible starting points in a range. Restoring one backup twice begins the same generation twice, so the mandate's
-/// nonce picks the starting point.
+/// The number of possible starting points in a generation's range. The mandate's random nonce picks one. Otherwise, restoring the same
+/// backup twice would begin the same generation twice and reuse its version numbers.
 const STARTS: u64 = 900;
 const NUMBERS_PER_START: u64 = 100;
 
@@ -40,7 +40,8 @@ fn start_of_range(mandate: &Mandate) -> u64 {
     mandate.generation.saturating_sub(2) * NUMBERS_PER_GENERATION + GAP_MIN + start * NUMBERS_PER_START
 }
 
-/// False if in doubt: a destroyed version no longer shows when it was added.
+/// True if all versions of the key were added in this generation. Returns false if a version is destroyed, because it is no longer
+/// known when that version was added.
 fn is_created_in_generation(txn_ctx: &TxnContext<'_>, key: &KeyRecord, generation: u64) -> bool {
     key.versions.iter().all(|version| {
         let added =

@@ -6,14 +6,14 @@ use multiversion::multiversion;
 pub const MESSAGES: usize = 4;
 /// Bytes that one permutation absorbs or yields.
 pub const RATE_BYTES: usize = 168;
-/// The bits that mark a message as SHAKE's, and the first bit of the padding (§B.2).
+/// SHAKE's domain separation bits, followed by the first bit of the padding (FIPS 202 §B.2).
 const PADDING_FIRST_BYTE: u8 = 0x1f;
 const PADDING_LAST_BYTE: u8 = 0x80;
 
-/// The 25 words of each message's state, word by word.
+/// The Keccak states of all messages, indexed first by word (25 per state) and then by message.
 type States = [[u64; MESSAGES]; 25];
 
-/// The offsets of step ρ, by x + 5y (§3.2.2).
+/// The rotation offsets of step ρ, indexed by x + 5y (FIPS 202 §3.2.2).
 const ROTATIONS: [u32; 25] =
     [0, 1, 62, 28, 27, 36, 44, 6, 55, 20, 3, 10, 43, 25, 39, 41, 45, 15, 21, 8, 18, 2, 61, 56, 14];
 /// The constants of step ι, from the shift register of §3.2.5.

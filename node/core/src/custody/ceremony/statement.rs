@@ -20,15 +20,15 @@ const PRESENCE_DOMAIN: &[u8] = b"claviger/v1/presence\0";
 pub struct CeremonyKey {
     pub lineage: Lineage,
     pub generation: u64,
-    /// The seal epoch that the ceremony ends.
+    /// The seal epoch in which the cluster is sealed, and which this ceremony unseals.
     pub seal_epoch: u64,
-    /// SHA-256 of the record of the custodians whose shares it accepts.
+    /// SHA-256 of the custodians record. The ceremony accepts only the shares of those custodians.
     pub custodians: Digest,
     pub opener: Identity,
-    /// By the host's clock.
+    /// When the ceremony started, by the host's clock.
     pub opened: UnixMs,
     pub host: NodeId,
-    /// How often the host has started.
+    /// How many times the host node has started.
     pub incarnation: u64,
     /// When the host deletes the key, by its own clock.
     pub expires: UnixMs,
@@ -55,7 +55,7 @@ impl CeremonyKey {
         crypto::sha256(&[&self.signed_bytes()])
     }
 
-    /// What `bearer` signs with share `index` to prove that they have it: see `Share::sign_challenge`.
+    /// Returns the challenge that `bearer` signs with share `index` to prove possession of that share: see `Share::sign_challenge`.
     pub fn possession_challenge(&self, index: u8, bearer: &Identity) -> Vec<u8> {
         let mut w = Writer::default();
         w.raw(&self.digest().0).u8(index);
@@ -107,8 +107,8 @@ impl Canonical for CeremonyKey {
     }
 }
 
-/// A custodian's signature that proves their participation in a ceremony. It is made with the custodian's own key. The ceremony's
-/// host briefly holds the share and could sign with the share, but the host cannot make this signature.
+/// A custodian's signature that proves their participation in a ceremony. It is made with the custodian's own key, so the ceremony's
+/// host cannot forge it. A signature with the share would not be enough, because the host briefly holds the share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PresenceProof {
     /// Ed25519 over the ceremony's challenge and `no_forwarding`.
@@ -121,8 +121,7 @@ pub struct PresenceProof {
 }
 
 impl PresenceProof {
-    /// Signs for the bearer of share `index` in the ceremony of `key`. `sign_with_own_key` signs with the bearer's own
-    /// key.
+    /// Makes the proof for the bearer of share `index` in the ceremony of `key`. `sign_with_own_key` must sign with the bearer's own key.
     pub fn sign(
         key: &CeremonyKey,
         (index, bearer): (u8, &Identity),
@@ -136,7 +135,8 @@ impl PresenceProof {
         }
     }
 
-    /// True if the holder signed for the ceremony of `key`, or for another ceremony that may forward the share to that ceremony.
+    /// True if `holder` signed this proof for the ceremony of `key`. Also true if `holder` signed it for another ceremony, and the share
+    /// may be forwarded from there to the ceremony of `key`.
     pub fn is_signed_by(&self, key: &CeremonyKey, holder: &ShareHolder) -> bool {
         let original = self.original_ceremony.as_deref();
         if original.is_some_and(|original| self.no_forwarding || !key.accepts_shares_from(original)) {
@@ -176,7 +176,7 @@ impl Canonical for PresenceProof {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedCeremonyKey {
     pub key: CeremonyKey,
-    /// Ed25519 by the host's identity key over [`CeremonyKey::signed_bytes`].
+    /// An Ed25519 signature over [`CeremonyKey::signed_bytes`], made with the host's identity key.
     pub signature: Signature,
 }
 
@@ -186,11 +186,11 @@ impl SignedCeremonyKey {
         crypto::verify(host, &self.key.signed_bytes(), &self.signature)
     }
 
-    /// Decides whether a custodian may encrypt a share to the key. The config chain must be that of cluster `lineage`.
-    /// The host must be in its newest member list, or be the survivor in a mandate of enough custodians, and must have
-    /// signed the key. Nothing else that the server says is trusted.
+    /// Decides whether a custodian may encrypt a share to this ceremony key. The config chain must belong to cluster `lineage`, and the
+    /// host must have signed the key. The host must also be in the newest member list, or be the survivor in a mandate that enough
+    /// custodians signed. Nothing else that the server says is trusted.
     ///
-    /// Returns the generation that the host begins, if a mandate lets it continue alone.
+    /// If a mandate lets the host continue alone, returns the generation that the host begins.
     ///
     /// # Errors
     /// The reason why the key must not be trusted.
@@ -230,7 +230,7 @@ impl SignedCeremonyKey {
 /// Why a custodian must not encrypt a share to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UntrustedCeremony {
-    /// The ceremony, or the genesis record sent with it, belongs to another cluster than the share.
+    /// The ceremony, or the genesis record sent with it, does not belong to the share's cluster.
     OtherCluster,
     /// The newest member list does not contain the host.
     UnknownHost,

@@ -1,6 +1,6 @@
-//! Halves of the root key R, for clusters that need both custodians and an HSM to open. Custodians' slots hold one half, HSM slots
-//! hold the other half, and no slot holds R. Each half is sealed to the public keys of its slots, so a new root key needs no
-//! ceremony. If one lock were nested inside the other, every new root key would need a ceremony.
+//! Halves of the root key, for clusters that need both custodians and an HSM to open. Custodians' slots hold one half, HSM slots
+//! hold the other half, and no slot holds the whole key. Each half is sealed to the public keys of its slots, so a new root key
+//! needs no ceremony. The alternative, nesting one lock inside the other, would need a ceremony for every new root key.
 
 use super::{RootKey, SlotKind};
 use crate::crypto::constant_time_eq;
@@ -8,11 +8,11 @@ use crate::drbg::Drbg;
 use crate::name::{Digest, Lineage};
 use crate::secret::Secret32;
 
-/// One half of a root key: 32 uniform bytes that reveal nothing about R. R is the exclusive or of both halves.
+/// One half of a root key: 32 uniformly random bytes that alone reveal nothing about the key. The root key is the XOR of both halves.
 pub struct RootKeyHalf(pub(super) RootKey);
 
 impl RootKeyHalf {
-    /// Returns R if `other` is the other half and `commitment` (C_R of the cluster config) matches.
+    /// Combines this half with `other`. Returns the root key if the result matches `commitment`, which comes from the cluster config.
     pub fn combine(&self, other: &RootKeyHalf, lineage: &Lineage, commitment: &Digest) -> Option<RootKey> {
         let root = RootKey::new(self.0.number(), xor_secrets(self.0.secret(), other.0.secret()));
         let same = self.0.number() == other.0.number();
@@ -26,7 +26,7 @@ pub struct RootKeyHalves {
 }
 
 impl RootKeyHalves {
-    /// Draws one half. The other is the exclusive or of that half and R.
+    /// Splits the root key. One half is random, and the other half is the XOR of the random half and the root key.
     pub fn split(root: &RootKey, drbg: &mut Drbg) -> RootKeyHalves {
         let drawn = Secret32::from_fresh(drbg.fresh());
         let complement = xor_secrets(&drawn, root.secret());
@@ -34,7 +34,7 @@ impl RootKeyHalves {
         RootKeyHalves { custodians: half(drawn), hsm: half(complement) }
     }
 
-    /// The half that slots of this kind hold. None for a kind whose slots always open the cluster alone.
+    /// Returns the half that slots of this kind hold. Returns None if such slots always hold the whole root key.
     pub fn half_for_slot_kind(&self, kind: SlotKind) -> Option<&RootKeyHalf> {
         match kind {
             SlotKind::Custodians { .. } => Some(&self.custodians),

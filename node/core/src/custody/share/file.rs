@@ -1,5 +1,5 @@
-//! The share file, which a custodian receives and keeps. Its clear part says where the share belongs. The share itself follows,
-//! encrypted to the custodian with age; this crate does not decrypt it.
+//! The share file, which a custodian receives and keeps. Its unencrypted header says which cluster and slot the share belongs to. The
+//! share itself follows, encrypted to the custodian with age. This crate does not decrypt it.
 
 use super::{Share, ShareContext, ShareError};
 use crate::crypto::constant_time_eq;
@@ -13,7 +13,7 @@ const ARMOR_BEGIN: &str = "-----BEGIN AGE ENCRYPTED FILE-----\n";
 const ARMOR_END: &str = "-----END AGE ENCRYPTED FILE-----\n";
 const BAD_FILE: BadName = BadName("an unchanged claviger share file of format 1");
 
-/// A share file. Its text form is exact: these lines, in this order, each ended by one line feed.
+/// A share file. Its text format is strict: the lines have a fixed order, and each line ends with exactly one line feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShareFile {
     /// The cluster's name.
@@ -22,17 +22,17 @@ pub struct ShareFile {
     pub context: ShareContext,
     /// The slot that the share helps to unlock.
     pub slot: u32,
-    /// x of the share.
+    /// The share's index (its x coordinate).
     pub index: u8,
     pub holder: Identity,
-    /// d_i of the share.
+    /// The share's digest (d_i).
     pub checksum: Digest,
     /// The share ([`Share::to_payload`]) as an armored age file, encrypted to the holder.
     pub armor: String,
 }
 
 impl ShareFile {
-    /// Reads the decrypted share, and checks that it is the one that the clear part describes.
+    /// Parses the decrypted share, and checks that it matches the file's unencrypted header.
     pub fn parse_and_verify_share(&self, payload: &[u8]) -> Result<Share, ShareError> {
         let share = Share::from_payload(payload).map_err(|_| ShareError::Forged(self.index))?;
         if *share.context() != self.context || share.index() != self.index {
@@ -93,7 +93,7 @@ impl FromStr for ShareFile {
     }
 }
 
-/// True if the text is one armored file and nothing else. Only age checks the content.
+/// True if the text is exactly one armored age file. The content between the markers is not checked here; age checks it.
 fn is_armored(text: &str) -> bool {
     let body = text.strip_prefix(ARMOR_BEGIN).and_then(|t| t.strip_suffix(ARMOR_END));
     let base64 = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'/' | b'=' | b'\n');

@@ -1,4 +1,4 @@
-//! Which calls need the approval of custodians, how many must approve, and who may.
+//! Determines which calls need the approval of custodians, how many approvals they need, and who may approve.
 
 use super::{POLICY_KEY, read_approval_policy};
 use crate::approval::{ApprovalPolicy, PendingApproval};
@@ -40,8 +40,8 @@ pub(super) fn is_cluster_administrator(txn_ctx: &TxnContext<'_>, caller: &Spiffe
     caller.as_identity().map_or(Ok(false), |identity| has_role(txn_ctx.view, identity, RoleKind::Administrator))
 }
 
-/// True if the call is one in which custodians appoint an administrator. It needs the share threshold of signatures, because that
-/// many custodians could read every key anyway. The requester may be one of the signers.
+/// True if custodians use this call to appoint an administrator. Such a call needs as many signatures as the share threshold,
+/// because that many custodians could read every key anyway. The requester may be one of the signers.
 pub(super) fn is_appointment(
     txn_ctx: &TxnContext<'_>,
     requester: &SpiffeId,
@@ -58,15 +58,15 @@ pub(super) fn may_approve(
     Ok(pending.requester != *custodian || is_appointment(txn_ctx, &pending.requester, pending.operation)?)
 }
 
-/// True if the transaction loosens the policy, whichever call makes it.
+/// True if the transaction writes a looser approval policy, regardless of which call produced the transaction.
 pub(super) fn loosens_policy(policy: &ApprovalPolicy, txn: &Txn) -> bool {
     let Some(put) = txn.puts.iter().find(|put| put.key == POLICY_KEY()) else { return false };
     ApprovalPolicy::from_bytes(&put.value).map_or(true, |next| policy.is_stricter_than(&next))
 }
 
-/// True if a call needs approvals regardless of the policy, because it could make the custodians' shares useless. There are two
-/// such risks. If too few custodians remain one day, only another slot can unseal the cluster. If an HSM is required in addition to
-/// the shares, that HSM can be lost. Also true if custodians approve in place of a security key.
+/// True if a call needs approvals regardless of the policy. This applies to calls that could leave the cluster unable to unseal, in
+/// two ways. Removing a slot removes the fallback for the case that too few custodians remain. Requiring an HSM in addition to the
+/// shares makes the shares useless if that HSM is lost. It also applies when custodians' approval replaces a security key.
 pub(super) fn always_requires_approval(txn_ctx: &TxnContext<'_>, operation: Operation) -> Result<bool, InternalError> {
     let waits = match operation {
         _ if operation.safeguard() == Safeguard::AlwaysApproved => true,
@@ -85,11 +85,12 @@ pub(super) fn has_custodians(txn_ctx: &TxnContext<'_>) -> bool {
     txn_ctx.view.record(&RecordKey::singleton(Table::Custodians)).is_some()
 }
 
-/// With this many slots or fewer, removing one needs approvals: fewer than two would be left.
+/// If the cluster has this many slots or fewer, removing a slot needs approvals, because fewer than two slots would be left.
 const SLOTS_FREELY_REMOVED: usize = 2;
 
 /// Returns how many approvals a call needs. The result never exceeds the share threshold, which a resharing may have lowered since
-/// the policy was set. A call that always needs approvals needs the threshold, or all other custodians if they are fewer.
+/// the policy was set. If a call needs approvals regardless of the policy, the result is the threshold or the number of other
+/// custodians, whichever is smaller.
 pub(super) fn required_approvals(
     txn_ctx: &TxnContext<'_>,
     requester: &SpiffeId,
@@ -112,7 +113,7 @@ pub(super) fn required_approvals(
 
     let threshold = usize::from(holders.threshold);
     let others = holders.holders.len().saturating_sub(1);
-    // Whether a change loosens the key policy can vary over time, so every waiting key policy change needs the threshold.
+    // Every waiting change of the key policy needs the threshold, because a change that does not loosen the policy now may do so later.
     let needs_threshold = operation == Operation::UpdateKeyPolicy || always_requires_approval(txn_ctx, operation)?;
     let always = if needs_threshold { threshold.min(others) } else { 0 };
     Ok(by_policy.min(threshold).min(others).max(always))

@@ -3,8 +3,10 @@
 //!
 //! Every transaction with sealed records has a precondition on its keyring (`draft.rs`). So once there is a new keyring, no record
 //! under an older term is accepted, however long the transaction has waited. One full pass that finds no record under an older term
-//! therefore proves that none exists. A record that no term decrypts is skipped. Otherwise that one record would keep all others
-//! under a key that a removed node knows.
+//! therefore proves that none exists.
+//!
+//! The pass skips a record that no term can decrypt. Otherwise that one record would block the deletion of the older terms,
+//! and all other records would stay under a key that a removed node knows.
 
 use super::root_key::KeyringUpdate;
 use super::seal::newest_config;
@@ -18,14 +20,14 @@ use crate::policy::{Permit, RotateBarrier};
 use crate::record::{Record, RecordKey};
 use crate::txn::{Effect, Put, Txn};
 
-/// Limits of one transaction: records read, and bytes written before the last record.
+/// Limits for one transaction. It scans up to `SCANNED_RECORDS_MAX` records, and stops early once it has written `BYTES_MAX` bytes.
 const SCANNED_RECORDS_MAX: usize = 256;
 const BYTES_MAX: usize = 512 << 10;
 
 pub struct ResealStep {
-    /// Reseals some records. None if there is nothing to reseal.
+    /// The transaction that reseals the scanned records, or None if none of them needs resealing.
     pub txn: Option<Txn>,
-    /// Where to continue; none at the end.
+    /// The record after which the next scan starts, or None if the scan has reached the end.
     pub next: Option<RecordKey>,
     /// Records that were skipped because they cannot be decrypted.
     pub unreadable: Vec<(RecordKey, Record)>,
@@ -112,9 +114,9 @@ fn keyring_with_new_term(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Ke
     Ok(txn_ctx.keyring.with_new_barrier_term(txn_ctx.now, drbg))
 }
 
-/// Deletes all barrier terms except the newest from the keyring, which `root` locks. The caller must first have scanned all records
-/// and found none that an older term decrypts. `since` is the number of the newest cluster config when that scan began. Returns
-/// None if a newer cluster config exists.
+/// Deletes all barrier terms except the newest from the keyring. `root` is the root key that locks the keyring. The caller must first
+/// have scanned all records and found none that is sealed under an older term. `since` is the number of the newest cluster config
+/// when that scan began. Returns None if a newer cluster config exists.
 ///
 /// # Errors
 /// `Contended` if the root key was rotated meanwhile.

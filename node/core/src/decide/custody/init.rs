@@ -30,22 +30,22 @@ const FIRST_EPOCH: u32 = 1;
 pub struct ClusterInit {
     /// The genesis, signed by every node.
     pub signed_genesis: SignedGenesis,
-    /// At least one.
+    /// The first administrators. The list must not be empty.
     pub administrators: Vec<Identity>,
     pub grants: Vec<GrantRecord>,
     /// The key of the static slot, for a cluster without custodians.
     pub static_key: Option<Secret32>,
     /// True if keys may be created before every custodian has verified their share.
     pub allow_unverified_shares: bool,
-    /// The calls that need custodians' approval from the start. None: no call does.
+    /// The initial approval policy, which lists the calls that need custodians' approval. None means that the cluster starts without one.
     pub approvals: Option<ApprovalPolicy>,
 }
 
 /// The minimum number of shares beyond the threshold, because custodians leave and shares get lost.
 pub const SPARES_MIN: usize = 2;
 
-/// Refuses fewer than [`SPARES_MIN`] spare shares, unless `allow_few`: after the loss of two shares, all keys could be
-/// lost.
+/// Refuses fewer than [`SPARES_MIN`] spare shares, unless `allow_few` is set. With fewer spares, losing two shares could mean
+/// losing all keys.
 pub fn check_spare_shares(threshold: u8, count: usize, allow_few: bool) -> Result<(), InvalidRequest> {
     let few = count < usize::from(threshold) + SPARES_MIN;
     if few && !allow_few { Err(InvalidRequest::BadRequest(FEW_SPARES)) } else { Ok(()) }
@@ -65,15 +65,15 @@ pub struct DealtShare {
 pub struct ClusterInitTxn {
     /// Must be proposed first and in a batch of its own, signed with the new transaction key.
     pub txn: Txn,
-    /// In order of index. Empty for a cluster with a static slot.
+    /// The dealt shares, sorted by index. Empty for a cluster with a static slot.
     pub shares: Vec<DealtShare>,
 }
 
 /// Generates the unsealing key, the root key and the wrapping keys, deals the shares, and writes the first transaction.
-/// The genesis must name the transaction key of `keyring`; the public half of the first slot is added to `keyring`.
+/// The genesis must name the transaction key of `keyring`. This function adds the first slot's public key to `keyring`.
 ///
 /// # Errors
-/// `BadRequest`; `RolesExclude` if a key user would be administrator.
+/// `BadRequest`; `RolesExclude` if a key user would also be an administrator.
 pub fn build_init_txn_and_deal_shares(
     req: ClusterInit,
     keyring: &mut Keyring,
@@ -195,7 +195,7 @@ fn validate_cluster_init(req: &ClusterInit, keyring: &Keyring) -> Result<(), Err
 /// Checks the first administrators and key users.
 ///
 /// # Errors
-/// `BadRequest` without an administrator, and for a key user who is named twice or has no grant; `RolesExclude`.
+/// `BadRequest` if there is no administrator, or if a key user is named twice or has no grant; `RolesExclude`.
 pub fn validate_administrators_and_grants(
     administrators: &[Identity],
     grants: &[GrantRecord],

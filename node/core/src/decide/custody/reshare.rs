@@ -1,5 +1,5 @@
-//! Resharing: new shares are dealt, verified and agreed to while the old ones still unseal the cluster. Then they
-//! replace the old ones, all in one transaction.
+//! Resharing. New shares are dealt, verified and agreed to while the old shares still unseal the cluster. One transaction then
+//! replaces all old shares with the new shares.
 
 mod unproven;
 
@@ -36,9 +36,9 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReshareRequest {
-    /// 0 keeps the current threshold.
+    /// The new threshold, or 0 to keep the current threshold.
     pub threshold: u8,
-    /// In order of index. An empty list keeps the current holders.
+    /// The new holders, in the order of their share indices. An empty list keeps the current holders.
     pub custodians: Vec<CustodianKeys>,
     /// True to allow fewer spare shares than `SPARES_MIN`.
     pub allow_few_spares: bool,
@@ -46,7 +46,7 @@ pub struct ReshareRequest {
 
 pub struct BegunResharing {
     pub pending: PendingResharing,
-    /// In order of index. They are not stored anywhere.
+    /// The new shares, sorted by index. They are not stored anywhere.
     pub shares: Vec<DealtShare>,
 }
 
@@ -94,8 +94,8 @@ pub fn begin_resharing(
     let DealtSharing { slot, custodians: next, shares } =
         sharing.create_slot_and_deal_shares(&placeholder_root, txn_ctx.lineage, drbg)?;
 
-    // Count from the display time, because transcripts derive the time of dealing from this value. Cluster time advances only once
-    // a minute.
+    // Compute the deadline from the display time, because cluster time advances only once a minute. The precision matters because
+    // transcripts use `expires` to work out when the shares were dealt.
     let expires = txn_ctx.display_time().max(txn_ctx.now).plus_ms(RESHARING_MS);
     let opener = permit.caller().identity()?.clone();
     let lineage = txn_ctx.lineage;
@@ -166,7 +166,7 @@ pub struct AgreeRequest {
 /// that it cannot conflict with other custodians' calls. The outcome is the state of the resharing.
 ///
 /// # Errors
-/// `NoCeremony` if that resharing is not in progress any more; the reason if a signature does not count.
+/// `NoCeremony` if the resharing is no longer in progress. If a signature is refused, the error says why.
 pub fn add_resharing_proof_or_consent(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ConsentToResharing>,
@@ -215,13 +215,13 @@ pub fn add_resharing_proof_or_consent(
     Ok(draft.finish_into_decision(metadata, &[], pending, drbg))
 }
 
-/// The resharing that is in progress: not expired, and of this generation.
+/// Returns the resharing in progress. Ignores a resharing that has expired or belongs to another generation.
 pub fn pending_resharing(txn_ctx: &TxnContext<'_>) -> Result<Option<PendingResharing>, InternalError> {
     Ok(pending_or_agreed_resharing(txn_ctx)?.filter(|found| txn_ctx.now < found.resharing().expires))
 }
 
-/// Like [`pending_resharing`], but also returns an expired resharing to which enough old holders agreed: they may have
-/// destroyed their old shares.
+/// Like [`pending_resharing`], but also returns an expired resharing if enough old holders agreed to it. Such a resharing still
+/// matters, because those holders may have destroyed their old shares.
 pub fn pending_or_agreed_resharing(txn_ctx: &TxnContext<'_>) -> Result<Option<PendingResharing>, InternalError> {
     let Some((found, _)) = read_clear::<PendingResharing>(txn_ctx.view, &RecordKey::singleton(Table::Resharing))?
     else {
@@ -262,7 +262,7 @@ struct ShareSwap {
 }
 
 impl ShareSwap {
-    /// The new shares unlock `next`.
+    /// Builds the writes. After the swap, the new shares unlock the root key `next`.
     fn new(
         txn_ctx: &TxnContext<'_>,
         found: PendingResharing,
@@ -303,7 +303,7 @@ impl ShareSwap {
 
 /// The slots after the swap: the slot of the new shares replaces the custodians' old slots.
 struct SlotsAfterSwap {
-    /// Has the public halves of `slots`.
+    /// The keyring, updated to hold the public keys of `slots`.
     keyring: Keyring,
     slots: Vec<KeySlot>,
     removed: Vec<RecordKey>,
@@ -322,7 +322,7 @@ impl SlotsAfterSwap {
         publics.push(SlotPublic { number: new.number, public: new.public.clone() });
         slots.push(new.clone());
 
-        // An HSM slot may have been added since the shares were dealt.
+        // Sort, because the new slot may not have the highest number: an HSM slot may have been added since the shares were dealt.
         publics.sort_by_key(|slot| slot.number);
         slots.sort_by_key(|slot| slot.number);
 

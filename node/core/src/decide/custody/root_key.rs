@@ -1,5 +1,5 @@
-//! The slots that lock the root key, and rotation of the root key. Rotation needs no custodians: it seals the new key
-//! to the public half of each slot.
+//! The slots that lock the root key, and rotation of the root key. Rotation needs no custodians, because it seals the new root key
+//! to each slot's public key.
 
 use super::seal::{config_record_key, newest_config, unchanged_successor_config};
 use crate::cluster::config::ClusterConfig;
@@ -65,14 +65,15 @@ pub(crate) fn check_room_for_optional_rotation(txn_ctx: &TxnContext<'_>) -> Resu
 const TOO_MANY_TERMS: &str = "the root key was rotated too many times in a row; wait until the cluster has \
      re-encrypted its records, and try again";
 
-/// The writes for a new root key or keyring, with the cluster config that names it and the resealed slots.
+/// The writes that install a new root key or keyring. They include the new cluster config and any resealed slots.
 pub(crate) struct KeyringUpdate {
     pub puts: Vec<Put>,
     pub preconditions: Vec<Precondition>,
 }
 
 impl KeyringUpdate {
-    /// `keyring` must have the public halves of `slots`; `change` sets further fields of the cluster config.
+    /// Builds the writes for a new root key. `keyring` must hold the public keys of `slots`. `change` sets further fields of the
+    /// cluster config.
     pub fn with_new_root(
         txn_ctx: &TxnContext<'_>,
         NextRootKey { root: next, holders }: &NextRootKey,
@@ -115,7 +116,7 @@ impl KeyringUpdate {
         Ok(KeyringUpdate { puts, preconditions })
     }
 
-    /// Replaces the keyring, locked by the same root key. `change` sets further fields of the cluster config.
+    /// Replaces the keyring, and keeps the current root key. `change` sets further fields of the cluster config.
     pub fn with_same_root(
         txn_ctx: &TxnContext<'_>,
         root: &RootKey,
@@ -150,8 +151,8 @@ impl KeyringUpdate {
     }
 }
 
-/// Seals `next` to the public half of every slot, as remembered in the keyring. If the slots hold halves of the root
-/// key, all of them get new halves.
+/// Seals the root key `next` to every slot, using the slots' public keys from the keyring. If the slots hold halves of the root key,
+/// all slots get new halves.
 pub(crate) fn reseal_slots_for_new_root(
     txn_ctx: &TxnContext<'_>,
     next: &RootKey,

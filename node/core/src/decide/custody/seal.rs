@@ -33,7 +33,7 @@ pub fn newest_config(view: &dyn RecordView) -> Result<Option<(SignedConfig, Vers
     encrypted_records::read_clear(view, &config_record_key(newest_config_number(view)))
 }
 
-/// The next cluster config in the chain, without changes.
+/// Returns the next cluster config in the chain, with the same settings as `signed_config`.
 pub(crate) fn unchanged_successor_config(signed_config: &SignedConfig) -> ClusterConfig {
     let previous = crypto::sha256(&[&signed_config.to_bytes()]);
     ClusterConfig {
@@ -49,7 +49,7 @@ pub(crate) fn config_record_key(number: u64) -> RecordKey {
     RecordKey::from_number(Table::ClusterConfig, number)
 }
 
-/// Uses exponential search. That works because config numbers have no gaps, and configs are never deleted.
+/// Finds the newest config number by exponential search. That works because the numbers have no gaps, and configs are never deleted.
 fn newest_config_number(view: &dyn RecordView) -> u64 {
     let exists = |number| view.version(&config_record_key(number)) != 0;
     let mut beyond = 1;

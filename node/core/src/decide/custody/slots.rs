@@ -25,8 +25,8 @@ use crate::record::{RecordKey, RecordView, Table};
 use crate::txn::{Precondition, Put, Txn};
 use std::collections::BTreeSet;
 
-/// The next slot number. It also differs from the slot of the last resharing, so that two share files of one holder can
-/// be told apart.
+/// Returns the next free slot number. It also avoids the slot number of the last resharing, so that a holder can tell their two
+/// share files apart.
 ///
 /// # Errors
 /// `TooMany`.
@@ -46,8 +46,8 @@ pub fn next_slot_number(view: &dyn RecordView) -> Result<u32, Error> {
     )
 }
 
-/// The minimum number of nodes with HSM slots if unsealing needs custodians and an HSM: without any HSM the cluster
-/// could never be unsealed again.
+/// If unsealing needs both custodians and an HSM, at least this many nodes must have HSM slots. If the last HSM were lost, the
+/// cluster could never be unsealed again.
 const HSM_NODES_MIN: usize = 2;
 
 /// Number of members with HSM slots.
@@ -60,7 +60,7 @@ fn count_hsm_nodes(slots: &[KeySlot], member_list: &MemberList) -> usize {
     slots.iter().filter_map(hsm_node).collect::<BTreeSet<NodeId>>().len()
 }
 
-/// Refuses to remove an HSM that unsealing needs. `remaining` are the slots of `all` that stay.
+/// Refuses to remove slots if too few HSMs would remain for unsealing. `all` lists the current slots, and `remaining` those that stay.
 pub(crate) fn check_enough_hsms_remain(
     all: &[KeySlot],
     remaining: &[KeySlot],
@@ -110,7 +110,7 @@ pub fn add_hsm_slot(
     let mut all = read_slots(txn_ctx.view)?;
     let mut known = txn_ctx.keyring.slot_public_keys().to_vec();
     if all.len() >= SLOTS_MAX - 1 {
-        // Resharing needs one free slot beside the old ones.
+        // Keep one slot free, because a resharing adds its new slot while the old slots still exist.
         return Err(InvalidRequest::TooMany(
             "there are too many slots; a cluster can have up to 16, so remove one first",
         )
@@ -123,7 +123,7 @@ pub fn add_hsm_slot(
     let mut changed = vec![slot.clone()];
 
     if requires_custodians_and_hsm(&all) {
-        // The new slot gets a half of the root key. The existing halves are not stored, so all slots get new ones.
+        // The new slot needs a half of the root key. The node does not keep the existing halves, so all slots get new halves.
         all = reseal_slots_for_new_root(txn_ctx, root, &keyring, &all, drbg)?;
         changed.clone_from(&all);
     }
@@ -148,7 +148,7 @@ pub fn add_hsm_slot(
 /// Returns slot `number`, if it is locked by the HSM of `node`.
 ///
 /// # Errors
-/// `NotFound`; `BadRequest` for the custodians' slot, or one of another node.
+/// `NotFound`; `BadRequest` if the slot belongs to the custodians or to another node.
 pub fn find_hsm_slot(view: &dyn RecordView, number: u32, node: NodeId) -> Result<KeySlot, Error> {
     let slot = read_slots(view)?.into_iter().find(|slot| slot.number == number).ok_or(InvalidRequest::NotFound)?;
     match slot.kind {
@@ -164,11 +164,11 @@ pub fn find_hsm_slot(view: &dyn RecordView, number: u32, node: NodeId) -> Result
     }
 }
 
-/// Removes an HSM slot of the given node. Also rotates the root key, because that HSM could have unlocked it. The outcome is the
-/// slot's number.
+/// Removes an HSM slot of the given node. Also rotates the root key, because the HSM may have unlocked the current root key. The
+/// outcome is the slot's number.
 ///
 /// # Errors
-/// `NotFound`; `BadRequest` for the custodians' slot; `LastHsm` if too few HSMs would be left; as for `rotate_root`.
+/// `NotFound`; `BadRequest` for the custodians' slot; `LastHsm` if too few HSMs would be left; any error of `rotate_root`.
 pub fn remove_hsm_slot_and_rotate_root(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RemoveSlot>,
@@ -228,8 +228,8 @@ pub fn set_custodians_and_hsm_required(
     Ok(draft.finish_with_number_outcome(metadata, next.root.number().into(), drbg))
 }
 
-/// Lets HSMs unseal nodes again after a seal-all. Returns None if all slots are already armed. Only an unsealed node can sign this
-/// transaction, and after a seal-all only custodians can unseal the first node.
+/// Lets HSMs unseal nodes again after a seal-all. Returns None if all slots are already armed. This cannot bypass the custodians:
+/// only an unsealed node can sign this transaction, and after a seal-all only custodians can unseal the first node.
 pub fn rearm_hsm_slots_after_seal_all(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Option<Txn>, Error> {
     let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
 
@@ -277,7 +277,7 @@ pub fn hsm_slots_holding_half_of_root(slots: Vec<KeySlot>, own: NodeId) -> Vec<K
     filter_hsm_slots_own_first(slots, own, |slot, _| slot.holds_half)
 }
 
-/// The HSM slots for which `wanted` is true, given the slot and the seal epoch in which it is armed.
+/// Returns the HSM slots that `wanted` accepts, with this node's slots first. `wanted` gets each slot and the slot's seal epoch.
 fn filter_hsm_slots_own_first(
     mut slots: Vec<KeySlot>,
     own: NodeId,

@@ -22,7 +22,7 @@ const TRANSCRIPT_RECORDS: Collection = Collection { table: Table::Transcript, te
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProveShareRequest {
-    /// The signed time.
+    /// The timestamp that the custodian signed as part of the proof.
     pub time: UnixMs,
     /// Signed with the share, over [`share_verification::digest_to_sign`].
     pub proof: Consent,
@@ -68,7 +68,7 @@ pub fn verify_and_record_share_proof(
 }
 
 /// Stores the transcript of an unseal ceremony, and marks the shares used in it as verified. Deletes the oldest
-/// transcript if there are more than [`TRANSCRIPTS_MAX`]. None if it is stored already.
+/// transcript if there are more than [`TRANSCRIPTS_MAX`]. Returns None if the transcript is already stored.
 pub fn store_transcript_and_mark_shares(
     txn_ctx: &TxnContext<'_>,
     transcript: &Transcript,
@@ -128,7 +128,7 @@ pub fn read_share_status(view: &dyn RecordView) -> Result<ShareStatus, Error> {
     Ok(ShareStatus { custodians, proven, barred })
 }
 
-/// Verifications of older shares do not count.
+/// Reads when the current shares were verified. Ignores verifications from an earlier share epoch.
 fn read_share_verification(view: &dyn RecordView, custodians: &Custodians) -> Result<ShareVerification, Error> {
     let none_verified =
         ShareVerification { epoch: custodians.epoch, allow_unverified_shares: false, shares: Vec::new() };

@@ -1,10 +1,10 @@
 //! Finishes a resharing although some holders cannot verify their new shares. This is needed because custodians who agreed may have
-//! destroyed their old shares. In that case no other resharing could get their consent, and the cluster could not be unsealed after
-//! a restart.
+//! destroyed their old shares. They could then not consent to another resharing, and the cluster could not be unsealed after a
+//! restart.
 //!
-//! Enough old holders must still have signed the list of new holders with their shares. This waives only the proof that a few new
-//! shares work and were sealed to their holders' own keys. So the number of waived proofs must be below the threshold, and a
-//! threshold of custodians must approve.
+//! Enough old holders must still have signed the list of new holders with their shares. Only one requirement is waived: a few new
+//! holders need not prove that their shares work and were sealed to their own keys. Because of that risk, the number of unproven
+//! shares must be below the threshold, and a threshold of custodians must approve.
 
 use super::super::root_key::NextRootKey;
 use super::{ShareSwap, pending_or_agreed_resharing};
