@@ -104,7 +104,7 @@ impl Subject {
         if self.claims.values().chain([&self.value]).any(|value| value.contains('*')) {
             return Err(InvalidRequest::BadField(
                 "subject",
-                "has a *, but values must match exactly: there are no patterns",
+                "contains a *, but values must match exactly, so no patterns are allowed",
             ));
         }
 

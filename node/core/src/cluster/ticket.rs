@@ -90,7 +90,8 @@ impl JoinTicket {
         }
 
         let digits = text.strip_prefix(PREFIX).filter(|digits| !digits.contains(char::is_uppercase));
-        let digits = digits.ok_or(Malformed::Invalid("a join ticket has the wrong prefix, or capital letters"))?;
+        let digits =
+            digits.ok_or(Malformed::Invalid("a join ticket has the wrong prefix, or contains capital letters"))?;
         let all = hex::decode(digits).map_err(|error| match error {
             hex::FromHexError::OddLength => Malformed::Short,
             _ => Malformed::Invalid("a join ticket is not hexadecimal"),

@@ -102,7 +102,7 @@ fn decode_optional<T: Default + PartialEq>(is_present: bool, value: T) -> Result
     } else if value == T::default() {
         Ok(None)
     } else {
-        Err(Malformed::Invalid("an absent field of a watermark is not zero"))
+        Err(Malformed::Invalid("a watermark has non-zero bytes in a field that is marked as absent"))
     }
 }
 

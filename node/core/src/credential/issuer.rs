@@ -52,7 +52,9 @@ impl IssuerKey {
     pub fn validate(&self) -> Result<(), InvalidRequest> {
         let bad = |reason| Err(InvalidRequest::BadField("keys", reason));
         if !IssuerKey::is_valid_id(&self.id) {
-            return bad("has a signing key without a `kid` of 1 to 256 printable characters");
+            return bad(
+                "has a signing key whose `kid` is missing or invalid; it must be 1 to 256 printable characters",
+            );
         }
         if self.exponent.len() > EXPONENT_BYTES_MAX || !jws::is_usable_key(self) {
             return bad(

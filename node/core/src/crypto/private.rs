@@ -24,7 +24,8 @@ pub const DATA_BYTES_MAX: usize = 65_536;
 pub const VALUE_BYTES_MAX: usize = 8_192;
 
 const LIBRARY_FAILED: InternalError = InternalError("the cryptographic library refused a valid key");
-const ALGORITHM_UNCHECKED: InternalError = InternalError("a key was used without a check of its algorithm");
+const ALGORITHM_UNCHECKED: InternalError =
+    InternalError("a key was used for an operation that its algorithm does not support");
 
 /// What is signed.
 #[derive(Clone)]
@@ -262,8 +263,8 @@ impl PrivateKey {
             _ => return Err(ALGORITHM_UNCHECKED.into()),
         };
 
-        let shared =
-            shared.ok_or(InvalidRequest::BadField("ciphertext", "is not an encapsulation of this algorithm"))?;
+        let shared = shared
+            .ok_or(InvalidRequest::BadField("ciphertext", "is not a valid encapsulation for this key's algorithm"))?;
         Ok(SecretBytes::from_vec(shared.to_vec()))
     }
 }
@@ -357,7 +358,7 @@ impl SignInput {
                 digest::Digest::import_less_safe(given, hash.digest_algorithm()).map_err(|_| {
                     InvalidRequest::BadField(
                         "digest",
-                        "must be as long as the hash of the key's algorithm, or of the chosen scheme",
+                        "must have the output length of the hash that the key's algorithm or the chosen scheme uses",
                     )
                 })?
             }

@@ -20,10 +20,11 @@ const RSA_ENCRYPTION: AlgorithmIdentifierRef<'static> = AlgorithmIdentifierRef {
     parameters: Some(AnyRef::NULL),
 };
 
-const NOT_PUBLIC_KEY: InvalidRequest =
-    FailedPrecondition("RSA encrypts only with a public key of 2,048 to 8,192 bits in DER: name the pair's public key");
+const NOT_PUBLIC_KEY: InvalidRequest = FailedPrecondition(
+    "RSA encryption needs a DER-encoded public key of 2,048 to 8,192 bits: use the public key of the key pair",
+);
 const NOT_PRIVATE_KEY: InvalidRequest = FailedPrecondition(
-    "RSA decrypts only with a private key of 2,048 to 8,192 bits in DER: name the pair's private key",
+    "RSA decryption needs a DER-encoded private key of 2,048 to 8,192 bits: use the private key of the key pair",
 );
 
 /// A public key, read from PKCS #1 or from a SubjectPublicKeyInfo.

@@ -54,7 +54,8 @@ impl SignatureScheme {
             },
             Family::Rsa(..) => Err(BadField(
                 "scheme",
-                "must be the scheme in the name of this key's algorithm; a key of RSA_SIGN_2048, _3072 or _4096 supports all schemes",
+                "must match the hash and padding in the name of this key's algorithm; to choose them freely, use an \
+                 RSA_SIGN_2048, _3072 or _4096 key",
             )),
             _ => Err(BadField("scheme", "is only for ECDSA and RSA keys")),
         }

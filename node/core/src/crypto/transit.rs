@@ -203,7 +203,8 @@ fn derive_key(cipher: TransitCipher, root: &hkdf::Prk, is_convergent: bool, cont
 /// GCM", 2006).
 fn convergent_nonce(key: &hmac::Key, plaintext: &[u8], context: &TransitContext) -> Result<[u8; NONCE_BYTES], Error> {
     if !context.associated_data.is_empty() {
-        let problem = "cannot be used to encrypt with a convergent key, because it allows forgeries; put the value into `context` instead";
+        let problem = "cannot be used to encrypt with a convergent key, because that would allow forgeries; put the \
+                       value into `context` instead";
         return Err(BadField("associated_data", problem).into());
     }
 

@@ -59,7 +59,7 @@ impl fmt::Display for ShareError {
             }
             ShareError::Foreign(i) => write!(f, "share {i} belongs to another cluster, region, epoch or set of shares"),
             ShareError::Unheld(i) => write!(f, "no custodian holds share number {i}"),
-            ShareError::Forged(i) => write!(f, "share {i} is not the one that was dealt"),
+            ShareError::Forged(i) => write!(f, "share {i} does not match the share that was dealt with that number"),
             ShareError::Duplicate(i) => write!(f, "share {i} was given twice"),
         }
     }

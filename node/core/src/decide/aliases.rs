@@ -62,7 +62,7 @@ pub(super) fn reserve_name_for_key<A: Action<On = KeyName>>(
     if was_alias && !permit.may_redirect_here() {
         return Err(InvalidRequest::BadField(
             "name",
-            "belonged to an alias: choose another name, or ask an administrator to create the key",
+            "was used by an alias before: choose another name, or ask an administrator to create the key",
         )
         .into());
     }

@@ -48,9 +48,11 @@ impl BackupPoint {
         let ShareEpoch { epoch, since } = read_share_epoch(view)?;
         let is_possible = if self.revision >= since { self.share_epoch == epoch } else { self.share_epoch < epoch };
         if !is_possible {
-            return Err(
-                BadField("share_epoch", "was not in force at this revision; send the snapshot's own epoch").into()
-            );
+            return Err(BadField(
+                "share_epoch",
+                "was not the current share epoch at this revision; send the epoch from the snapshot",
+            )
+            .into());
         }
         Ok(())
     }

@@ -24,7 +24,8 @@ use crate::record::{RecordView, Version};
 use crate::secret::SecretBytes;
 
 /// Signals that the request is valid but needs a tested HSM object. Set [`TxnContext::hsm_key`] and repeat the decision.
-pub const NEEDS_HSM_KEY: Error = Error::Internal(InternalError("the key in the HSM was not tested beforehand"));
+pub const NEEDS_HSM_KEY: Error =
+    Error::Internal(InternalError("the key in the HSM must be tested before this change is decided"));
 
 pub(super) const NO_SCHEDULE: InvalidRequest = InvalidRequest::BadField(
     "rotation_period",
@@ -103,9 +104,10 @@ pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
     if key.find_version(number).is_some() {
         let why = match sample {
             Some(_) => {
-                "of the sample is a number that this key has already; if that version is wrong, attach to a new name"
+                "in the sample ciphertext has already been used for this key; if the existing version is wrong, \
+                 attach the object under a new key name"
             }
-            None => "is a number that this key has already; choose another",
+            None => "has already been used for this key; choose another number",
         };
         return Err(InvalidRequest::BadField("version", why).into());
     }
@@ -166,12 +168,13 @@ fn drop_versions_of_wrong_key(
     if key.policy.protected || !key.versions.iter().all(is_unconfirmed_attachment) {
         return Err(InvalidRequest::BadField(
             "sample",
-            "is from another key than the one with this name; attach to a new name",
+            "was not encrypted by the existing key with this name; attach the object under a new key name",
         ));
     }
     if key.versions.iter().any(|version| version.state == VersionState::Enabled) {
-        let why = "is from another key than the one with this name; attach to a new name, or if that key is a mistake, disable \
-                   each of its versions with `claviger key disable --version N`, and repeat the command";
+        let why = "was not encrypted by the existing key with this name; attach the object under a new key name, or, if the \
+                   existing key was attached by mistake, disable each of its versions with \
+                   `claviger key disable --version N`, and repeat the command";
         return Err(InvalidRequest::BadField("sample", why));
     }
 
@@ -205,7 +208,7 @@ pub fn confirm_hsm_backup(
 ) -> Result<Decision<KeyRecord>, Error> {
     let (mut key, _) = read_existing_key(txn_ctx, &permit)?;
     if !key.is_in_hsm() || key.algorithm != Algorithm::Aes256Gcm {
-        let why = "only AES keys in an HSM wait for this confirmation; check the key's name";
+        let why = "only AES keys in an HSM need a backup confirmation; check the key's name";
         return Err(InvalidRequest::FailedPrecondition(why).into());
     }
 

@@ -173,9 +173,11 @@ pub fn update_key_policy(
     if let Some((tenant, policy)) = req.tenant.as_ref().zip(tenant_policy) {
         after.rules.check_not_looser_than_cluster(before.rules, cluster.rules)?;
         if ![0, cluster.serve_cut_off_ms].contains(&after.serve_cut_off_ms) {
-            return Err(
-                InvalidRequest::BadField("serve_cut_off", "must be 0 or the cluster's value for a tenant").into()
-            );
+            return Err(InvalidRequest::BadField(
+                "serve_cut_off",
+                "of a tenant must be either 0 or the same as the cluster's value",
+            )
+            .into());
         }
 
         let stops_when_cut_off = req.serve_cut_off_ms.map_or(policy.stops_when_cut_off, |ms| ms == 0);
@@ -217,7 +219,10 @@ fn check_request(txn_ctx: &TxnContext<'_>, req: &UpdateKeyPolicyRequest) -> Resu
         return Err(InvalidRequest::BadField("the request", "sets no rule; set at least one"));
     }
     if req.exemption.is_some() && (sets_rule || req.tenant.is_some()) {
-        return Err(InvalidRequest::BadField("an exemption", "needs a request of its own, without a tenant or rules"));
+        return Err(InvalidRequest::BadField(
+            "an exemption",
+            "must be sent in a separate request, without a tenant or rules",
+        ));
     }
     if req.tenant.is_some() && req.rotate_after_backup.is_some() {
         return Err(InvalidRequest::BadField("rotate_after_backup", ONLY_FOR_CLUSTER));

@@ -24,7 +24,7 @@ pub const OTHER_KEY_MATERIAL: InvalidRequest = InvalidRequest::BadField(
     "names a version that already holds other key material; check the file and the version number",
 );
 const NOT_KEY_OF_SAMPLE: InvalidRequest = InvalidRequest::FailedPrecondition(
-    "this key has not made the sample ciphertext, so nothing was changed; check the key's file, and the context of a large sample",
+    "this key has not made the sample ciphertext, so nothing was changed; check the key file and, for a large sample, the context",
 );
 
 /// Identifies a key version with the same values that its ciphertexts contain. A version that is imported with the same id can decrypt
@@ -145,7 +145,11 @@ pub fn import_key(
     drbg: &mut Drbg,
 ) -> Result<Decision<ImportOutcome>, Error> {
     if req.algorithm.is_wrapping_key() {
-        return Err(InvalidRequest::BadField("algorithm", "is for wrapping keys, which cannot be imported").into());
+        return Err(InvalidRequest::BadField(
+            "algorithm",
+            "is a key wrapping algorithm, and wrapping keys cannot be imported",
+        )
+        .into());
     }
     let version_id = req.verify_version_id(secret)?;
     let is_aes = req.algorithm == Algorithm::Aes256Gcm;

@@ -56,7 +56,8 @@ pub struct KeyOptions {
 }
 
 /// Signals that the request is valid but needs an RSA key. Generate one, set [`TxnContext::rsa_key`], and repeat the decision.
-pub const NEEDS_RSA_KEY: Error = Error::Internal(InternalError("a new RSA key was not generated beforehand"));
+pub const NEEDS_RSA_KEY: Error =
+    Error::Internal(InternalError("a new RSA key must be generated before this change is decided"));
 
 /// At least one field besides `expected` must be set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -426,7 +427,7 @@ pub(crate) fn fetch_and_decrypt_material(
 ) -> Result<Material, InternalError> {
     let version = key
         .find_version(number)
-        .ok_or(InternalError("the key does not have the version whose material was requested"))?;
+        .ok_or(InternalError("cannot read key material: the key does not have the requested version"))?;
     let record_key = encrypted_records.keyring.material_record_key(&key.id, version.number, &version.material);
     let record = record(&record_key).ok_or(InternalError("the material of a key's version is missing"))?;
 

@@ -112,7 +112,7 @@ pub fn replace_symmetric_key_object(
 ) -> Result<Decision<ObjectRecord>, Error> {
     let mut old = read_live_object(txn_ctx, &ObjectPath { tenant: permit.scope().clone(), id: old_id })?;
     if old.spec.kind != ObjectKind::SymmetricKey || old.spec.wrapped {
-        let why = "only a symmetric key that is not wrapped can be replaced: create a new object instead";
+        let why = "only an unwrapped symmetric key can be replaced: create a new object instead";
         return Err(InvalidRequest::FailedPrecondition(why).into());
     }
 

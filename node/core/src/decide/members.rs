@@ -74,7 +74,7 @@ pub fn create_join_ticket(
     let member_list = read_member_list(txn_ctx.view)?;
     if req.node == NodeId(0) || member_list.member(req.node).is_some() {
         return Err(InvalidRequest::FailedPrecondition(
-            "that number belonged to a node before; choose a number that was never used",
+            "this node number was used before; choose a number that was never used",
         )
         .into());
     }
@@ -210,7 +210,7 @@ pub fn redeem_join_ticket(
     let after = after.carry_over_previous_voters(&before);
     if !before.is_valid_successor(&after) {
         return Err(InvalidRequest::FailedPrecondition(
-            "the number, the key or the disk of this node belonged to a node before; use a new number, a new key and \
+            "this node's number, key or disk was used in this cluster before; use a new number, a new key and \
              an empty disk",
         )
         .into());
@@ -266,9 +266,10 @@ pub fn set_member_role(
     }
 
     if !after.has_voter_besides_witnesses() {
-        return Err(
-            InvalidRequest::FailedPrecondition("no other node votes: let another node join and vote first").into()
-        );
+        return Err(InvalidRequest::FailedPrecondition(
+            "this change would leave no voter (witnesses do not count): first add another node and make it a voter",
+        )
+        .into());
     }
 
     let update = MemberListUpdate::new(txn_ctx, &after)?;
@@ -400,7 +401,7 @@ pub fn member_list_after_recovery(
     }
     if !after.is_reduced_to_survivor(survivor, stay) {
         return Err(InvalidRequest::BadRequest(
-            "only other members of the cluster can stay; correct the nodes after --with",
+            "--with can list only current members of the cluster other than this node; correct the list",
         )
         .into());
     }

@@ -61,7 +61,7 @@ pub(super) fn generate_symmetric_material(spec: &ObjectSpec, drbg: &mut Drbg) ->
         _ => return Err(InvalidRequest::BadField("algorithm", "must be a symmetric algorithm, such as AES")),
     };
     if !fits {
-        return Err(InvalidRequest::BadField("length_bits", "does not suit the algorithm: try 256"));
+        return Err(InvalidRequest::BadField("length_bits", "is not a valid key length for the algorithm: try 256"));
     }
 
     Ok(SecretBytes::from_vec(Secret::<GENERATED_BYTES_MAX>::from_fresh(drbg.fresh()).expose()[..bits / 8].to_vec()))
@@ -144,7 +144,7 @@ pub(super) fn begin_new_object<A: Action<On = Segment>>(
 
     let path = ObjectPath { tenant: permit.scope().clone(), id };
     if read_live_or_destroyed_object(txn_ctx, &path)?.is_some() {
-        return Err(InternalError("a random object id was drawn twice").into());
+        return Err(InternalError("a newly generated random object id is already in use").into());
     }
 
     let now = txn_ctx.display_time();

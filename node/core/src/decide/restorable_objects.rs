@@ -25,7 +25,9 @@ pub fn restore_destroyed_object(
 ) -> Result<Decision<ObjectRecord>, Error> {
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let path = permit.scope();
-    let gone = InvalidRequest::FailedPrecondition("this object is not destroyed, or its material is deleted already");
+    let gone = InvalidRequest::FailedPrecondition(
+        "this object cannot be restored: either it is not destroyed, or its material is deleted already",
+    );
     let mut object = read_restorable_object(txn_ctx, path)?.ok_or(gone)?.object;
 
     draft.delete(txn_ctx.keyring.restorable_object_record_key(path));

@@ -24,7 +24,8 @@ use crate::time::UnixMs;
 use crate::txn::Txn;
 
 /// Signals that the request is valid but needs a prepared version. Commit [`prepare_rotation`], and then [`continue_rotation`].
-pub const NEEDS_PREPARED_VERSION: Error = Error::Internal(InternalError("a key version was not prepared beforehand"));
+pub const NEEDS_PREPARED_VERSION: Error =
+    Error::Internal(InternalError("a key version must be prepared before this rotation is decided"));
 pub const WAITS_FOR_BACKUP: Error = Error::InvalidRequest(InvalidRequest::FailedPrecondition(
     "the key is not rotated yet, because the rule rotate_after_backup waits for a verified backup of the new version; check \
      claviger-backup with `claviger doctor`, and then repeat the call, which will not add another version",

@@ -82,7 +82,7 @@ pub fn begin_resharing(
         epoch: before
             .epoch
             .checked_add(1)
-            .ok_or(InvalidRequest::TooMany("shares were dealt too many times, and no epoch number is left"))?,
+            .ok_or(InvalidRequest::TooMany("cannot deal new shares: the share epoch has reached its maximum"))?,
         threshold,
         custodians: holders,
         slot: next_slot_number(txn_ctx.view)?,
@@ -133,7 +133,7 @@ fn check_no_resharing_by_another_admin(txn_ctx: &TxnContext<'_>, caller: &Identi
 }
 
 const RESHARING_BY_ANOTHER_ADMIN: &str = "another administrator has dealt new shares (`claviger operator resharing` \
-     says who); ask that person to replace them, wait until they expire, or remove that person's role";
+     says who); ask that person to replace the shares, wait until the shares expire, or remove that person's role";
 
 const HOLDER_WITHOUT_ROLE: &str = "a person who holds a share no longer has the custodian's role: name the holders of the new \
                             shares with `claviger operator rekey`";

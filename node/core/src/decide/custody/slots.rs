@@ -157,10 +157,10 @@ pub fn find_hsm_slot(view: &dyn RecordView, number: u32, node: NodeId) -> Result
             Err(InvalidRequest::BadRequest("this slot belongs to another node's HSM; send the call to that node")
                 .into())
         }
-        SlotKind::Custodians { .. } | SlotKind::Static => Err(InvalidRequest::BadRequest(
-            "this is not an HSM's slot; to replace the custodians' slot, deal new shares",
-        )
-        .into()),
+        SlotKind::Custodians { .. } | SlotKind::Static => {
+            Err(InvalidRequest::BadRequest("this is not an HSM slot; to replace the custodians' slot, deal new shares")
+                .into())
+        }
     }
 }
 

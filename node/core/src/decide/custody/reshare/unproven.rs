@@ -29,8 +29,8 @@ pub struct UnprovenSharesRequest {
 
 const WRONG_UNPROVEN_HOLDERS: &str =
     "name every holder whose new share is not proven, and no others: `claviger operator resharing` lists them";
-const TOO_FEW_PROVEN: &str = "too few new shares are proven: the proven shares must reach the threshold, and the \
-     unproven ones must stay below it";
+const TOO_FEW_PROVEN: &str = "too few new shares are proven: the number of proven shares must reach the threshold, and the \
+     number of unproven shares must be below the threshold";
 const NOT_AGREED: &str =
     "too few old holders have agreed to the new shares; a threshold of them must run `claviger custodian accept`";
 
