@@ -63,7 +63,7 @@ impl Client {
 }
 
 impl PipelineAsks {
-    /// Like [`Client::encrypt`], but returns as soon as the item is queued for sending.
+    /// Like [`Client::encrypt`], but returns as soon as the item is queued behind the earlier items.
     pub async fn encrypt(
         &self,
         id: u64,

@@ -339,7 +339,7 @@ macro_rules! items {
             fn from_outcome(outcome: Outcome) -> Option<Self::Response> {
                 match outcome {
                     Outcome::$word(answer) => Some(answer),
-_ => None, // the enum is generated, so its other variants are not listed
+                    _ => None, // the enum is generated
                 }
             }
         })+

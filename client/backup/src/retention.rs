@@ -26,7 +26,7 @@ const SPARE_COPY_SECONDS: u64 = 600;
 pub struct Retention {
     /// Keep every backup that is no older than this.
     pub every: Option<Duration>,
-    /// Keep the last backup of each day, for this many days.
+    /// Keep the last backup of each day, for this many days. Days without a backup do not count.
     pub days: Option<u64>,
     /// How long to keep backups that need the old shares after the shares were replaced. The time counts from the first backup that needs
     /// the new shares. This rule overrides the others.

@@ -329,7 +329,7 @@ fn refusal_with_next_step(message: String, reason: &str, detail: Option<Detail>)
             "sign with a registered key, such as your spare: --security-key FILE; if all are lost, see `claviger security-key replace --help`"
         }
         "shares_unproven" => {
-            "`claviger operator shares` lists the custodians; each runs `claviger custodian rehearse SHARE_FILE --private-file FILE` once; if a custodian cannot, deal new shares: `claviger operator rekey`"
+            "`claviger operator shares` names the custodians whose shares are unproven; each of them runs `claviger custodian rehearse SHARE_FILE --private-file FILE` once; if a custodian cannot, deal new shares: `claviger operator rekey`"
         }
         "last_hsm" => {
             "`claviger operator slot add --addr HOST:PORT` adds a slot for a node's HSM; with `claviger operator slot \

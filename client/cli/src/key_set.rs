@@ -11,7 +11,7 @@ use std::path::Path;
 
 /// The size of the largest key set that nodes accept.
 const KEY_SET_BYTES_MAX: usize = 64 << 10;
-/// A file may be larger than the key set that is sent, because white space and certificates are removed first.
+/// A file may be larger than the key set that is sent, because white space and, if necessary, certificates are removed first.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// Reads the keys from the file or from `-`, and returns them as compact JSON. All other JSON members are dropped. A SPIFFE bundle has a

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 const LOCAL_ANSWERS_LAPSE: Duration = Duration::from_millis(2_100);
 const FIRST_POLL_DELAY: Duration = Duration::from_millis(25);
 
-/// Waits until all nodes have the change that `client` made, and adds the JSON field `unconfirmed_learners` to the report. The field is
-/// null if the nodes could not be checked.
+/// Waits about `LOCAL_ANSWERS_LAPSE` at most for all nodes to get the change that `client` made. Adds the JSON field
+/// `unconfirmed_learners` to the report. The field is null if the nodes could not be checked.
 pub async fn await_all_nodes(client: &Client, mut report: CommandReport) -> CommandReport {
     let lapse = Instant::now() + LOCAL_ANSWERS_LAPSE;
     let has_token = client.identity().is_empty();
@@ -58,7 +58,7 @@ pub async fn await_end_of_local_answers() {
     sleep(LOCAL_ANSWERS_LAPSE).await;
 }
 
-/// Returns the learners that lack the client's newest revision and may still use keys.
+/// Returns the learners that may still be using keys without the client's newest revision.
 async fn check_members(client: &Client, lapse: Instant) -> Result<Vec<NodeStatus>, String> {
     let revision = client.revision();
     let mut delay = FIRST_POLL_DELAY;

@@ -144,8 +144,8 @@ impl CliSettings {
         self.client_with_default_deadline(None)
     }
 
-    /// Returns a client for calls that take a few seconds, for example to wait until every node knows of a change. These calls need a
-    /// long deadline, because each node gets only a third of the deadline to answer.
+    /// Returns a client for calls that take a few seconds, for example to wait until every node knows of a change. Each node gets only
+    /// a third of the deadline to answer, so the deadline must be more than three times as long as the wait.
     pub fn client_for_slow_calls(&self) -> Result<Client, Failure> {
         self.client_with_default_deadline(Some(SLOW_CALL_DEADLINE))
     }
