@@ -28,8 +28,8 @@ const LONG_BYTES_MAX: usize = 256 << 20;
 /// here, for example a long list.
 const ANSWERS_BYTES_MAX: usize = 256 << 20;
 const ANSWERS_BYTES_PER_KEY_MAX: usize = 32 << 20;
-/// A message or response of up to this many bytes counts as short. A short message is never rejected because of load from other
-/// callers. The messages of an encryption are always short.
+/// A message or response of up to this many bytes counts as short. A short message or response is never rejected because of load
+/// from other callers. The messages of an encryption are always short.
 pub const SHORT_BYTES: usize = 128 << 10;
 
 /// Counts the bytes of long messages or answers in flight.

@@ -68,7 +68,7 @@ impl ConnectionLimit {
             LimitReached::Total => "limits.connections is reached",
             LimitReached::NoRights => "the last eighth of limits.connections is kept for callers with rights",
             LimitReached::PerKey => {
-                "this certificate or credential already uses half of the connections that are available to it under limits.connections"
+                "this certificate or credential already has half of the connections that other callers leave free under limits.connections"
             }
             LimitReached::PerId => {
                 "the certificates and credentials of this ID have used up their share of limits.connections"

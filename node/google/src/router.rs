@@ -95,7 +95,7 @@ fn alternative_for_method(method: &str) -> &'static str {
         }
         "GetRetiredResource" | "ListRetiredResources" => "destroyed keys stay in `claviger key list`",
         "ListKeyRings" => {
-            "key rings are not stored, so every ring name is valid; `claviger key list` shows the keys of all rings as RING.KEY"
+            "key rings are not stored, so every key ring exists; `claviger key list` shows the keys of all rings as RING.KEY"
         }
         "SetIamPolicy" => "use `claviger role grant` and `claviger role revoke`",
         "GetIamPolicy" | "TestIamPermissions" => "use `claviger role list`",

@@ -93,8 +93,8 @@ fn generate_pair(
     key_type: HsmKeyType,
     id: MaterialId,
 ) -> Result<Vec<u8>, Failure> {
-    // Set no usage attributes on the public key. The node uses this key only in software, and tpm2-pkcs11 refuses a template even if
-    // its usage attributes are correct.
+    // Enable no uses for the public key. The node uses this key only in software, and tpm2-pkcs11 refuses a template that enables
+    // even the correct uses.
     let mut public = [&names(id)[..], &[Attribute::Token(true), Attribute::Wrap(false)]].concat();
     public.extend(key_type.curve_parameters().map(Attribute::EcParams));
     if let HsmKeyType::Rsa(bits) = key_type {

@@ -49,7 +49,7 @@ impl ChainFault {
     }
 }
 
-/// The subjects that have already been logged since the TLS files were last read.
+/// The issuers and URIs that have already been logged since the TLS files were last read.
 #[derive(Debug, Default)]
 pub(super) struct LoggedOnce(Mutex<BTreeSet<String>>);
 
