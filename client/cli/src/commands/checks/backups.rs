@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 const BACKUP_AGE_MS_MAX: u64 = 2 * DAY_MS;
 /// `claviger-backup run` backs up new key material within this time.
 const COPY_WAIT: Duration = Duration::from_secs(10);
-/// How long a problem that a backup program has reported is shown. A program reports an empty destination only once, so this period
-/// is slightly longer than a day, to let a daily check see every report.
+/// How long a backup program's report of an empty destination is shown. A program reports this only once, so the period is slightly
+/// longer than a day, to let a daily check see every report.
 const PROBLEM_AGE_MS_MAX: u64 = DAY_MS + DAY_MS / 20;
 /// Short periods are searched first, so that a recent backup is found without reading a week of records.
 const SEARCH_PERIODS_MS: [u64; 3] = [PROBLEM_AGE_MS_MAX, BACKUP_AGE_MS_MAX, 7 * DAY_MS];

@@ -133,7 +133,7 @@ pub fn generate_and_write_key_files(
 }
 
 /// If `path` is a share file or a private file, renames it to a backup before it is replaced, and prints the new name. The old file
-/// may be the only one that can still open a cluster. Other kinds of files are not backed up.
+/// may be the only one that can still open a cluster or an old snapshot. Other kinds of files are not backed up.
 pub fn back_up_if_share_or_private_file(path: &Path) -> Result<(), Failure> {
     let Ok(text) = files::read_text(path, SHARE_FILE_BYTES_MAX) else { return Ok(()) };
     let text = files::normalize_line_ends_and_bom(&text);

@@ -253,7 +253,7 @@ pub async fn consent_to_mandate(
 
 /// The warning for a custodian who has seen a newer state of the cluster than the state from which the recovery would continue.
 const BEHIND_WARNING: &str = "\nATTENTION   you have seen a newer state of this cluster: this mandate loses the later changes, \
-                      including the revoking of rights and the disabling of keys. Ask the other custodians whether a newer copy of the data exists";
+                      including the revoking of rights and the disabling of keys. Ask the others whether a newer copy of the data exists";
 
 const SIGNED_ANOTHER_WARNING: &str = "\nATTENTION   you have signed another mandate for this generation. If the other mandate is carried out too, there will be two \
                               clusters with the same keys. Do not sign before you know that the other mandate will never be carried out";

@@ -141,7 +141,7 @@ pub fn check_node_settings(plan: &ClusterPlan) -> Result<(), PlanProblem> {
             return Err((
                 *offset,
                 format!(
-                    "all nodes get this address, so it must be a wildcard address: write \"0.0.0.0:{port}\" or \
+                    "all nodes get this address, so it must be a wildcard or loopback address: write \"0.0.0.0:{port}\" or \
                 \"[::]:{port}\""
                 ),
             ));

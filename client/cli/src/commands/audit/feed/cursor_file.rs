@@ -39,8 +39,8 @@ struct Cursors {
 }
 
 impl CursorFile {
-    /// Locks and reads the cursor file. Fails if the file is damaged or another feed is using it. Also fails if the file is not
-    /// writable: without saved cursors, every run would output the same records again.
+    /// Locks and reads the cursor file. Fails if the file is damaged or another feed is using it. Also fails if the file cannot
+    /// be saved: without saved cursors, every run would output the same records again.
     pub fn lock_and_read(path: &Path) -> Result<CursorFile, Failure> {
         // The path may be a directory by mistake: Docker creates a directory when it is asked to mount a file that does not exist.
         if path.is_dir() {

@@ -44,7 +44,7 @@ pub fn build_report(report: &ImportReport<'_>) -> CommandReport {
         Some(format_table(&COLUMNS, &Vec::from_iter(outcomes.iter().map(key_row)))),
         format_section("What does not move:", &differences),
         format_section(
-            "The old server did not show these settings, so they may not move either. Check that your token may read them:",
+            "There may be more that does not move. The old server did not show these settings, so check that your token may read them:",
             &Vec::from_iter(settings.unread.iter().map(|path| quote_unless_plain(path))),
         ),
         format_section("Warnings:", &per_key(KeyOutcome::warnings)),
