@@ -72,8 +72,8 @@ impl ShareAge {
         ShareAge { first: Duration::ZERO, last: Duration::ZERO, moment }
     }
 
-    /// Returns the age after one more share is added. For a share that another host forwarded, `passed_on` is the age that this host
-    /// reports. A forwarded share is accepted only after a custodian has offered a share on this node.
+    /// Returns the age after one more share is added. For a share that another host forwarded, `passed_on` is the age that the other
+    /// host reports. A forwarded share is accepted only after a custodian has offered a share on this node.
     pub(super) fn with_added_share(
         before: Option<ShareAge>,
         passed_on: Option<Duration>,

@@ -112,7 +112,7 @@ impl ClockWatch {
             let stored_age = Duration::from_millis(stored.age_ms);
             tracing::warn!(
                 minutes_left = DISTRUSTED_FOR.saturating_sub(stored_age).as_secs() / 60,
-                "this node's clock jumped before the node restarted, so the node still postpones all key destruction; check the \
+                "this node's clock jumped before the node restarted, so the node still destroys no keys or objects; check the \
                  time of all nodes"
             );
             let offset_before_ms = wall_clock_minus_boottime_ms(stored.without_jumps_after_restart(now), elapsed);
@@ -157,7 +157,7 @@ impl ClockWatch {
             tracing::error!(
                 seconds = offset.saturating_sub(before) / 1_000,
                 clock = %now,
-                "this node's clock has jumped, so the node postpones all key destruction for a day; check the time of all nodes"
+                "this node's clock has jumped, so the node destroys no keys or objects for a day; check the time of all nodes"
             );
         }
 
