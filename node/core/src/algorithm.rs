@@ -10,7 +10,7 @@ use std::fmt;
 macro_rules! algorithms {
     ($($code:literal $variant:ident $word:literal $family:expr;)+) => {
         labeled_enum! {
-/// If Google Cloud KMS has the same algorithm, the name here matches Google's name.
+            /// If Google Cloud KMS has the same algorithm, the name here matches Google's name.
             Algorithm { $($variant = $code $word),+ }
         }
 
@@ -165,7 +165,7 @@ pub enum RsaScheme {
 }
 
 labeled_enum! {
-/// An operation that a key can be asked to perform. Each label completes the error message "this key cannot ...".
+    /// An operation that a key can be asked to perform. Each label completes the error message "this key cannot ...".
     Purpose {
         Encrypt = 1 "encrypt or decrypt",
         Envelope = 2 "make data keys, or encrypt more than 64 KiB",

@@ -175,7 +175,7 @@ mutants! {
     CampaignWithoutPreVote "campaign-without-pre-vote";
     /// A leader that cannot reach other members stays leader as long as any member still calls it.
     CutLeaderStays "cut-leader-stays";
-    /// Election timeouts do not increase on slow disks.
+    /// Nodes do not give an election more time on slow disks.
     NoElectionBackoff "no-election-backoff";
     /// A call through another protocol is refused based on the node's local records, without a linearizable retry.
     LocalRefusalFinal "local-refusal-final";

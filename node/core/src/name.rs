@@ -330,7 +330,7 @@ impl Canonical for NodeId {
     }
 }
 
-/// A point in the history of the cluster's state. Each accepted transaction increments the revision. The records that the
+/// A point in the history of the cluster's state. Each accepted transaction raises the revision. The records that the
 /// transaction writes get that revision as their [`Version`](crate::record::Version). A revision is not a Raft log index.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(pub u64);

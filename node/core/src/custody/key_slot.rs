@@ -48,7 +48,7 @@ impl RootKey {
         &self.key
     }
 
-    /// Returns a copy of the root key, for code that must decrypt the keyring again while the original key stays in use.
+    /// Returns a copy of the root key, for code that needs its own copy, for example to decrypt a renewed keyring.
     pub fn copy(&self) -> RootKey {
         let key = Secret32::copy_from(self.key.expose()).expect("a 32-byte key is as wide as a 32-byte key");
         RootKey { number: self.number, key }

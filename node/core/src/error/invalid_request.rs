@@ -59,7 +59,7 @@ pub enum InvalidRequest {
     RolesExclude,
     /// The ciphertext is damaged, or was encrypted with a different context. The error never says which.
     Undecryptable,
-    /// The ciphertext belongs to this key, but its key version was lost when the cluster was recovered.
+    /// The ciphertext names this key, but the key does not have that version. It may have been lost when the cluster was recovered.
     VersionLost(u32),
     /// The ciphertext's header has the ID of another key.
     OtherKey {

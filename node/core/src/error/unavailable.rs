@@ -189,7 +189,7 @@ impl fmt::Display for UnavailableReason {
                 return write!(
                     f,
                     "node {node} is open but did not accept the next root key; nothing was changed: try again, and \
-                     disconnect that node from the others if it keeps refusing the key"
+                     disconnect that node from the others if it never accepts the key"
                 );
             }
             UnavailableReason::Unknown(id) => {

@@ -49,7 +49,7 @@ impl Scope for ObjectPath {
 /// An RPC as a type. There is one for each [`Operation`], in [`action`]. Other modules cannot add more.
 pub trait Action: sealed::Sealed {
     const OPERATION: Operation;
-    /// The scope of one call: the cluster, a tenant or a key.
+    /// The scope of one call: the cluster, a tenant, a key or an object.
     type On: Scope;
 }
 

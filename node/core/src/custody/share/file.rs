@@ -93,7 +93,7 @@ impl FromStr for ShareFile {
     }
 }
 
-/// True if the text is exactly one armored age file. The content between the markers is not checked here; age checks it.
+/// True if the text is exactly one armored age file. This checks only the markers and the Base64 alphabet; age checks the content.
 fn is_armored(text: &str) -> bool {
     let body = text.strip_prefix(ARMOR_BEGIN).and_then(|t| t.strip_suffix(ARMOR_END));
     let base64 = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'/' | b'=' | b'\n');

@@ -44,7 +44,7 @@ pub struct TenantPolicy {
     pub objects: u32,
     /// The number of destroyed objects whose material is still kept. None until the first object is created under an object quota.
     pub restorable_objects: Option<u32>,
-    /// The number of distinct names that the tenant's administrators have used in grants. Each of them is stored as a former name.
+    /// The number of former names that count against the tenant's limit. They come from its administrators' grants, and from aliases.
     pub granted_names: u32,
     /// These rules apply in addition to the cluster's rules.
     pub rules: KeyRules,
