@@ -35,7 +35,7 @@ fn print_result<T>(what: &str, outcome: Result<T, Error>) {
 /// will be refused again.
 fn advice_for(error: &Error) -> String {
     match error {
-        Error::Refused { reason, message, .. } => format!("ask otherwise ({reason}): {message}"),
+        Error::Refused { reason, message, .. } => format!("change the request ({reason}): {message}"),
         Error::Denied { message } => format!("ask an administrator for the right: {message}"),
         Error::Unavailable { why: Why::Sealed, .. } => "wait: custodians must open the cluster".into(),
         // This happens only for calls without a request id, such as `seal_node`. Check whether the call took effect before you repeat it.

@@ -150,7 +150,7 @@ def test_uses_are_audited_under_the_key_and_changes_under_the_alias(node: Node, 
 
 
 def test_a_denied_use_is_audited_under_the_key(app: AwsCaller, key: str):
-    assert "a grant on its key" in aws_refusal(app.add_caller("other=encrypt").kms.encrypt, KeyId=ALIAS, Plaintext=b"text")
+    assert "a grant on the key that the alias names" in aws_refusal(app.add_caller("other=encrypt").kms.encrypt, KeyId=ALIAS, Plaintext=b"text")
     assert ",denied," in app.node.audit("--key", key, "--tenant", app.tenant, "--output", "csv")
 
 

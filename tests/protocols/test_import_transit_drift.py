@@ -189,7 +189,7 @@ def test_other_secrets_and_rotations_here_show_without_an_export(old: OldServer,
     expected |= {name: dict(other_material=[1]) for name in options if name != "again-hmac"}
     keys = old.import_keys(node, tenant)
     assert list_drift(keys) == expected
-    assert "refuses all new values of Claviger" in keys["refused-there"]["drift"][1]["message"]
+    assert "refuses every value that Claviger creates" in keys["refused-there"]["drift"][1]["message"]
     assert "the old server still writes" in keys["refused-here"]["drift"][1]["message"]
 
     keys = old.import_keys(node, tenant, "--yes")

@@ -62,13 +62,11 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
 
     let text = trim_text_start(head);
     if is_base64_ciphertext(head) {
-        return Err(failure("is a ciphertext as Base64 text").with_next_step("add --base64"));
+        return Err(failure("is a Base64-encoded ciphertext").with_next_step("add --base64"));
     }
     let digits = text.strip_prefix(b"\\x").unwrap_or(text);
     if digits.get(..MAGIC_HEX.len()).is_some_and(|start| start.eq_ignore_ascii_case(MAGIC_HEX)) {
-        return Err(
-            failure("is a ciphertext as hexadecimal digits").with_next_step("convert it to binary first: `xxd -r -p`")
-        );
+        return Err(failure("is a hex-encoded ciphertext").with_next_step("convert it to binary first: `xxd -r -p`"));
     }
     if let Some(kind) = parse_armor_label(text) {
         return Err(failure(&format!("is not a Claviger ciphertext, but armored text: {kind}")));
@@ -110,9 +108,9 @@ mod tests {
         for (head, what) in [
             (&b""[..], "is empty"),
             (b"CLAV\x01\x01\0\0 and no more", "is cut off: it has 20 bytes"),
-            (b"Q0xBVgEBAAA", "is a ciphertext as Base64 text"),
-            (b"\xef\xbb\xbf\r\nQ0xBVgEBAAA", "is a ciphertext as Base64 text"),
-            (b"\\x434C4156", "is a ciphertext as hexadecimal digits"),
+            (b"Q0xBVgEBAAA", "is a Base64-encoded ciphertext"),
+            (b"\xef\xbb\xbf\r\nQ0xBVgEBAAA", "is a Base64-encoded ciphertext"),
+            (b"\\x434C4156", "is a hex-encoded ciphertext"),
             (b"-----BEGIN PGP MESSAGE-----\r\n\r\nhQEM", "armored text: PGP MESSAGE"),
             (b"-----BEGIN AGE ENCRYPTED FILE-----\n", "armored text: AGE ENCRYPTED FILE"),
             (b"vault:v1:AAAA", "Vault's transit engine"),

@@ -202,7 +202,7 @@ impl<'a> CallScope<'a> {
     /// must not learn that.
     pub fn add_alias_hint(&self, mut refusal: Refusal) -> Refusal {
         if matches!(refusal.code, ErrorCode::AccessDeniedException) && self.has_resolved_alias.load(Ordering::Relaxed) {
-            refusal.message += ". An alias gives no right: ask for a grant on its key";
+            refusal.message += ". An alias carries no rights; ask for a grant on the key that the alias names";
         }
         refusal
     }

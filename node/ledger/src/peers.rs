@@ -61,7 +61,7 @@ impl fmt::Display for FrameRejection {
             FrameRejection::Unreadable => "the frame cannot be read",
             FrameRejection::OtherCluster => "the frame is of another cluster",
             FrameRejection::OtherTarget => "the frame is for another node",
-            FrameRejection::OtherNumber => "certificate and envelope name different nodes",
+            FrameRejection::OtherNumber => "the peer's certificate and the message name different sender nodes",
             FrameRejection::NotMember => "the sender is not in the member list",
             FrameRejection::Retired => "the sender is retired",
             FrameRejection::OtherKey => "the certificate's key is not the one in the member list",

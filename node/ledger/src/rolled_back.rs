@@ -47,7 +47,7 @@ impl fmt::Display for DiskRollback {
         self.lost.fmt(f)?;
         match self.known_by {
             Some(node) => write!(f, ", as node {node} knows")?,
-            None => f.write_str(", as its mark says")?,
+            None => f.write_str(", according to its marker file")?,
         }
         f.write_str("; put the right disk back, or replace the node: it must not vote with this disk")
     }

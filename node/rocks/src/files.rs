@@ -180,7 +180,7 @@ impl AppendFileState {
         };
 
         if (open.dev(), open.ino()) != (named.dev(), named.ino()) {
-            return Err(io::Error::other("another file has its name"));
+            return Err(io::Error::other("another file now exists at its path"));
         }
         if open.len() != self.length {
             return Err(io::Error::other("another program has changed its length"));

@@ -230,7 +230,7 @@ async fn refuses_to_write_over_a_file_that_took_the_name_of_an_open_one() {
     log.append(b"ours").unwrap();
     fs::remove_file(&path).unwrap();
     fs::write(&path, b"theirs").unwrap();
-    assert_eq!(log.restore_if_removed().unwrap_err().cause, "another file has its name");
+    assert_eq!(log.restore_if_removed().unwrap_err().cause, "another file now exists at its path");
     assert_eq!(fs::read(&path).unwrap(), b"theirs");
     fs::remove_file(&path).unwrap();
     assert_eq!(log.restore_if_removed(), Ok(true), "as soon as the name is free");

@@ -144,7 +144,7 @@ fn refuses_frames_of_non_members_and_says_why() {
         ];
         let wanted = [
             "the certificate's key is not the one in the member list",
-            "certificate and envelope name different nodes",
+            "the peer's certificate and the message name different sender nodes",
             "the sender's disk is not the one in the member list",
             "the frame is of another cluster",
             "the frame is for another node",

@@ -154,7 +154,7 @@ fn check_contains_head(summary: &AuditLogSummary, known: &AuditLogHead) -> Resul
         ))
         .with_next_step("add the older log files to the command, or use a newer snapshot")),
         None => Err(Failure::new(format!(
-            "records {} to {number} are missing: the snapshot knows them, but these files end earlier",
+            "records {} to {number} are missing: the snapshot shows that they were written, but these files end earlier",
             last + 1
         ))
         .with_next_step("add the newest log files to the command; if there are no newer files, records were removed")),

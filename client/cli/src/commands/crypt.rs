@@ -192,7 +192,7 @@ impl CryptArgs {
 
         let failure = |what: &str| Failure::new(format!("{}: {what}", source.name));
         if decoded.is_some() {
-            return Err(failure("is an RSA ciphertext as Base64 text").with_next_step("add --base64"));
+            return Err(failure("is a Base64-encoded RSA ciphertext").with_next_step("add --base64"));
         }
         if length != bits / 8 {
             return Err(failure(&format!("has {length} bytes, but a ciphertext of this RSA key has {}", bits / 8)));

@@ -276,7 +276,7 @@ async fn deny(args: &KeyHashArgs, settings: &CliSettings) -> Result<CommandRepor
     }
     if let Some(Ok(SpiffeId::Workload(workload))) = uris.first().map(|uri| uri.parse()) {
         warn(&format!(
-            "a workload soon gets a certificate with a new key, and that one is not denied. To stop the workload, revoke the rights \
+            "a workload soon gets a certificate with a new key, and the new key is not denied. To stop the workload, revoke the rights \
              that `claviger role get {workload}` shows"
         ));
     }

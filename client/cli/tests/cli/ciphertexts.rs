@@ -68,7 +68,10 @@ fn base64_ciphertexts_round_trip() {
         assert_eq!(exit_code(&output), 0, "{}", stderr_text(&output));
         let before = node.copy_of_received_calls().len();
         let mistaken = home.run_cli(&[&node], &["decrypt", "--key", "k", "mailed.txt"]);
-        assert!(exit_code(&mistaken) == 1 && stderr_text(&mistaken).contains("as Base64 text\n  next: add --base64"));
+        assert!(
+            exit_code(&mistaken) == 1
+                && stderr_text(&mistaken).contains("Base64-encoded ciphertext\n  next: add --base64")
+        );
         assert_eq!(node.copy_of_received_calls().len(), before);
     }
 }

@@ -492,7 +492,7 @@ fn bootstrap_adds_what_is_missing_and_never_replaces_a_key() {
     std::fs::remove_file(out.join("node-1/peer.key")).unwrap();
     assert_refused("--domain example.org", "needs that key");
     std::fs::remove_dir_all(out.join("peers")).unwrap();
-    assert_refused("--domain example.org --nodes 5", "put the CA back");
+    assert_refused("--domain example.org --nodes 5", "restore the CA's files");
 }
 
 #[test]

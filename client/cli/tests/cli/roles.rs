@@ -114,7 +114,7 @@ fn certificate_of_a_pod_causes_warnings_only_when_it_is_overdue_or_denied() {
         assert!(stdout_text(&shown).contains(POD_URI) && shown.stderr.is_empty(), "{shown:?}");
     }
     let denied = run_line(&home, &[&node], "role deny --file tls.crt");
-    assert!(exit_code(&denied) == 0 && stderr_text(&denied).contains("that one is not denied"), "{denied:?}");
+    assert!(exit_code(&denied) == 0 && stderr_text(&denied).contains("the new key is not denied"), "{denied:?}");
     assert_eq!(stderr_text(&run_line(&home, &[&node], "role deny --file caller.crt")), "");
     home.pki.update_pod_volume(&PKCS_ECDSA_P256_SHA256, 51);
     assert!(stderr_text(&run_line(&home, &[&node], "whoami")).contains("its issuer should have renewed it"));

@@ -155,7 +155,7 @@ impl KeyRecord {
         let version = self.version_for_decryption(number)?;
         if number > self.primary {
             return Err(InvalidRequest::FailedPrecondition(
-                "this version signs only after a rotation has made it the primary one",
+                "this version signs only after a rotation has made it the primary version",
             ));
         }
         Ok(version)
@@ -330,7 +330,7 @@ impl Canonical for KeyRecord {
         let record =
             KeyRecord { id, name, algorithm, state, primary, min_decrypt, versions, labels, created, updated, policy };
         if !record.is_valid() || record.lowest_format_that_fits() != format {
-            return Err(Malformed::Invalid("a key record contradicts itself"));
+            return Err(Malformed::Invalid("a key record has inconsistent fields"));
         }
         Ok(record)
     }
@@ -404,14 +404,14 @@ mod tests {
         {
             assert_eq!(
                 KeyRecord::from_bytes(&bad.to_bytes()),
-                Err(Malformed::Invalid("a key record contradicts itself"))
+                Err(Malformed::Invalid("a key record has inconsistent fields"))
             );
         }
         let mut swapped = test_key_record(3, 3, 1);
         swapped.versions.swap(0, 1);
         assert_eq!(
             KeyRecord::from_bytes(&swapped.to_bytes()),
-            Err(Malformed::Invalid("a key record contradicts itself"))
+            Err(Malformed::Invalid("a key record has inconsistent fields"))
         );
     }
 

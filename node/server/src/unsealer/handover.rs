@@ -296,7 +296,7 @@ impl Unsealer {
         if reason.requires_possession_proof()
             && !self.service.seal.is_valid_possession_proof(&key, response.root, &response.holding)
         {
-            return Err("it has not shown that it had the root key before".into());
+            return Err("it has not proved that it held the previous root key".into());
         }
 
         if matches!(reason, TransferReason::MissedRoot)

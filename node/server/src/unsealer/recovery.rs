@@ -166,7 +166,7 @@ impl Unsealer {
             .pending_mandate()
             .is_some_and(|mandate| !self.is_mandate_from_replaced_custodians(&mandate))
         {
-            return Err(InvalidRequest::FailedPrecondition("this node has its mandate already: open it").into());
+            return Err(InvalidRequest::FailedPrecondition("this node already has its mandate; open the node").into());
         }
         caller.identity()
     }

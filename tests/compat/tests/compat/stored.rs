@@ -249,7 +249,11 @@ fn refuses_an_audit_log_that_ends_before_the_page_that_a_snapshot_knows() {
     let whole = verify(&logs, "node1/peer.crt");
     assert!(whole.code == 0 && whole.text().contains("the snapshot knows is in the files"), "{}", whole.stderr);
     let cut = verify(&logs[..1], "node1/peer.crt");
-    assert!(cut.code == 1 && cut.stderr.contains("are missing: the snapshot knows them"), "{}", cut.stderr);
+    assert!(
+        cut.code == 1 && cut.stderr.contains("are missing: the snapshot shows that they were written"),
+        "{}",
+        cut.stderr
+    );
 }
 
 /// The one that has the modules which .ci/setup installs: another may come first on the path.

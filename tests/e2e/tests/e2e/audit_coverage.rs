@@ -88,7 +88,7 @@ fn every_reader_notices_files_that_were_moved_away() {
 fn readers_of_one_tenant_learn_which_nodes_were_not_read() {
     block_on_test_with_timeout(async {
         let (mut cluster, tina) = start_with_tenant_administrator(3).await;
-        assert_says(&tina, "audit tail", 0, "reads any period, at nodes 1, 2 and 3");
+        assert_says(&tina, "audit tail", 0, "can read older records from nodes 1, 2 and 3");
 
         cluster.node_mut(3).unwrap().kill().unwrap();
         cluster.wait_for_leader(Some(3)).await.unwrap();

@@ -60,9 +60,12 @@ fn examples_of_the_client_library_do_what_they_say() {
     assert!(run_example(program, "many", KEY).starts_with("1000 messages, "));
 
     let output = run_example(program, "errors", KEY);
-    for line in
-        ["a good call: done\n", "ask otherwise (bad_name)", "ask otherwise (undecryptable)", "ask an administrator"]
-    {
+    for line in [
+        "a good call: done\n",
+        "change the request (bad_name)",
+        "change the request (undecryptable)",
+        "ask an administrator",
+    ] {
         assert!(output.contains(line), "{line:?} is not in {output}");
     }
 

@@ -303,7 +303,7 @@ fn refuses_to_remove_a_healthy_node_without_confirmation() {
         let output = run_operator_command(&cluster, &["remove", "3"]);
         assert!(output.contains("Without node 3 two nodes vote: if one of them fails, the cluster stops"), "{output}");
         let output = run_operator_command(&cluster, &["remove", "2", "--yes"]);
-        assert!(output.contains("Without node 2 one voting disk is left, that of node 1"), "{output}");
+        assert!(output.contains("Without node 2 only one voting disk is left, on node 1"), "{output}");
     });
 }
 

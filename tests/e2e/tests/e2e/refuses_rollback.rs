@@ -127,7 +127,7 @@ fn refuses_tables_that_are_older_than_the_mark_file() {
         cluster.node_mut(VICTIM).unwrap().kill().unwrap();
 
         let aside = swap_in_folder_keeping_old(&own, &old);
-        start_victim_and_assert_refusal(&mut cluster, &["this disk went back in time", "its mark says"]);
+        start_victim_and_assert_refusal(&mut cluster, &["this disk went back in time", "its marker file"]);
         std::fs::remove_dir_all(&own).unwrap();
         std::fs::rename(aside, &own).unwrap();
         restart_victim_and_assert_it_rejoins(&mut cluster, &sealed).await;

@@ -115,7 +115,7 @@ async fn tenant_administrator_and_workload_leave_no_refused_records() {
     assert_refused(
         &tina,
         &format!("role revoke {API} tenants/hr/keys/pay=decrypt"),
-        "but you administer those in the tenant shop",
+        "but you administer the rights in the tenant shop",
     );
     assert_refused(&tina, &format!("role set {TINA} --kind auditor"), "replaces only the rights in the tenant shop");
     assert_refused(

@@ -96,7 +96,7 @@ pub async fn run(args: &TailArgs, settings: &CliSettings, out: &Printer) -> Resu
 /// Explains why there are fewer records than requested. Otherwise the user would assume that the tenant has no more records.
 fn explain_short_answer(batch: &v1::ReadAuditResponse) {
     warn(&format!(
-        "looked at the newest {} of node {}; `claviger audit search` reads any period, at {}",
+        "looked at the newest {} of node {}; `claviger audit search` can read older records from {}",
         pluralize(batch.scanned, "record"),
         batch.node,
         format_nodes(batch.members.iter())

@@ -161,7 +161,7 @@ pub fn ensure_authorities(out: &Path, callers_ca: Option<CallersCa>) -> Result<b
             authority.create(&authority.current, None, callers_ca)?;
         } else if !key.exists() {
             return Err(file_error(&key, "is missing, and --out is not empty")
-                .with_next_step("put the CA back; for a new cluster, name an empty directory"));
+                .with_next_step("restore the CA's files; for a new cluster, name an empty directory"));
         }
     }
     Ok(is_empty)

@@ -172,7 +172,7 @@ fn decrypt_file(
     let mut head = Vec::new();
     (&mut file).take(STREAM_HEADER_BYTES as u64).read_to_end(&mut head).map_err(read_error)?;
     if is_base64_ciphertext(&head) {
-        return Err(file_error(path, "is a ciphertext as Base64 text").with_next_step("decode it first: `base64 -d`"));
+        return Err(file_error(path, "is a Base64-encoded ciphertext").with_next_step("decode it first: `base64 -d`"));
     }
 
     if Suite::detect(&head) != Some(Suite::Stream) {

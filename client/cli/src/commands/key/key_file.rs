@@ -164,7 +164,9 @@ fn strip_text_encoding(content: &[u8], wanted: &str) -> Result<KeyFileContent, F
     if ["ssh-rsa ", "ssh-ed25519 ", "ecdsa-sha2-", "---- BEGIN SSH2 PUBLIC"].iter().any(|ssh| start.starts_with(ssh)) {
         return Err(Failure::new("is an OpenSSH public key").with_next_step(match wanted {
             PRIVATE => "name the private key: the file without .pub",
-            _ if start.starts_with("ssh-ed25519") => "name another key: one of Ed25519 only verifies signatures",
+            _ if start.starts_with("ssh-ed25519") => {
+                "name another key, because an Ed25519 public key can only verify signatures"
+            }
             _ if start.starts_with('-') => "give it as <(ssh-keygen -e -m PKCS8 -f <(ssh-keygen -i -f FILE))",
             _ => "give it as <(ssh-keygen -e -m PKCS8 -f FILE)",
         }));

@@ -47,7 +47,7 @@ pub(super) fn remaining_voters_warning(status: &GetClusterStatusResponse, node: 
     let voters: Vec<u64> = voters.map(|one| one.node).collect();
     match voters[..] {
         [last] => Some(format!(
-            "Without node {node} one voting disk is left, that of node {last}: if it fails, the cluster stops and keys may be lost"
+            "Without node {node} only one voting disk is left, on node {last}: if it fails, the cluster stops and keys may be lost"
         )),
         [_, _] => Some(format!("Without node {node} two nodes vote: if one of them fails, the cluster stops")),
         _ => None,
@@ -84,7 +84,7 @@ pub(super) fn retirement_text(node: u64, unconfirmed: &[u64]) -> String {
         return format!("node {node} is retired; every node has confirmed it");
     }
     let left: Vec<String> = unconfirmed.iter().map(u64::to_string).collect();
-    format!("node {node} is retired; not confirmed by {}: until then they still accept its messages", left.join(", "))
+    format!("node {node} is retired; not confirmed by {}: they accept its messages until they confirm", left.join(", "))
 }
 
 #[cfg(test)]
@@ -129,7 +129,7 @@ mod tests {
     fn removal_warns_if_one_or_two_voters_remain() {
         let all = |count: u64| cluster_status((1..=count).map(|number| node(number, SealState::Open)).collect());
         let left = remaining_voters_warning(&all(2), 2).unwrap();
-        assert!(left.contains("one voting disk is left, that of node 1"), "{left}");
+        assert!(left.contains("only one voting disk is left, on node 1"), "{left}");
         assert!(remaining_voters_warning(&all(3), 2).unwrap().contains("two nodes vote"));
         assert_eq!(remaining_voters_warning(&all(4), 2), None);
     }

@@ -65,8 +65,9 @@ pub fn check_fits_directory(plan: &ClusterPlan, last: Option<&ClusterPlan>, out:
 fn check_certificates(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
     let [callers, peers] = AuthorityFolders::both(out);
     if let Some(key) = [&callers, &peers].map(|ca| ca.signer().join("ca.key")).iter().find(|key| !key.exists()) {
-        return Err(file_error(key, "is missing")
-            .with_next_step("put the CA back; if it is lost, name a new directory with --out, and add --take-over"));
+        return Err(file_error(key, "is missing").with_next_step(
+            "restore the CA's files; if it is lost, name a new directory with --out, and add --take-over",
+        ));
     }
 
     let mut certificates = Vec::new();

@@ -265,7 +265,7 @@ impl RightsChange {
                 return failure;
             }
             failure.with_next_step(format!(
-                "these rights are{}, but you administer those{}; --tenant or CLAVIGER_TENANT names the tenant",
+                "these rights are{}, but you administer the rights{}; --tenant or CLAVIGER_TENANT names the tenant",
                 describe_tenants(tenants.as_ref()),
                 describe_tenants(Some(&own))
             ))

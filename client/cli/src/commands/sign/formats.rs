@@ -56,8 +56,8 @@ pub fn parse_signature(path: &Path, content: &[u8], algorithm: Algorithm) -> Res
     let found = match values.first() {
         _ if content.is_empty() => "is empty".into(),
         _ if !is_text => format!("has {} bytes", content.len()),
-        _ if text.starts_with("-----BEGIN ") => "is armored text, as of OpenPGP, SSH or CMS".into(),
-        Some(value) => format!("is text for {} bytes", value.len()),
+        _ if text.starts_with("-----BEGIN ") => "is ASCII-armored, like an OpenPGP, SSH or CMS signature".into(),
+        Some(value) => format!("is text that decodes to {} bytes", value.len()),
         None => "is text in an unknown form".into(),
     };
     let der =
@@ -165,9 +165,9 @@ mod tests {
         for (content, what) in [
             (&b""[..], "is empty"),
             (&[200; 63], "has 63 bytes, but a signature of hmac_sha512 has 64 bytes"),
-            (&[b'a'; 64], "is text for 32 bytes"),
+            (&[b'a'; 64], "is text that decodes to 32 bytes"),
             (b"eyJhbGciOiJIUzUxMiJ9.e30.AAAA\n", "is a whole JWT"),
-            (b"-----BEGIN PGP SIGNATURE-----\n\niQ==\n-----END PGP SIGNATURE-----\n", "is armored text"),
+            (b"-----BEGIN PGP SIGNATURE-----\n\niQ==\n-----END PGP SIGNATURE-----\n", "is ASCII-armored"),
             (b"{}", "unknown form"),
         ] {
             let message = parse(content, Algorithm::HmacSha512).unwrap_err();

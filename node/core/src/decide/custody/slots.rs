@@ -112,7 +112,7 @@ pub fn add_hsm_slot(
     if all.len() >= SLOTS_MAX - 1 {
         // Keep one slot free, because a resharing adds its new slot while the old slots still exist.
         return Err(InvalidRequest::TooMany(
-            "there are too many slots; a cluster can have up to 16, so remove one first",
+            "there are too many slots; a cluster can have up to 15, plus one for new shares, so remove one first",
         )
         .into());
     }

@@ -369,7 +369,7 @@ fn rehearsal_node_refuses_peers_and_exits_when_it_reaches_real_cluster() {
         cluster.kill_node(9);
         let node = cluster.start_node(9).await;
         node.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
-        assert!(refusal_message(cluster.begin_rehearsal(9).await).contains("has its mandate already: open it"));
+        assert!(refusal_message(cluster.begin_rehearsal(9).await).contains("already has its mandate; open the node"));
 
         let from = PeerCertificate { key: deterministic_signing_key(1).public_key(), claimed_id: NodeId(1) };
         let assert_refuses_all_frames = async || {

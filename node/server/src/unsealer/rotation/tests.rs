@@ -209,7 +209,7 @@ fn peer_without_proof_of_previous_root_gets_no_new_root() {
         drop(third.service().seal.seal());
         for reason in [TransferReason::NextRoot(&next), TransferReason::MissedRoot] {
             let refused = first.unsealer().try_send_root_key_once(&member, share_age, reason).await.unwrap_err();
-            assert_eq!(refused, "it has not shown that it had the root key before");
+            assert_eq!(refused, "it has not proved that it held the previous root key");
         }
         assert!(!third.is_open());
     });
@@ -234,7 +234,7 @@ fn proof_of_previous_root_expires_with_the_retry_window() {
         runtime::sleep(MISSED_ROOT_RETRY_WINDOW + TEST_TIMEOUT).await;
         let refused =
             first.unsealer().try_send_root_key_once(&member, share_age, TransferReason::MissedRoot).await.unwrap_err();
-        assert_eq!(refused, "it has not shown that it had the root key before");
+        assert_eq!(refused, "it has not proved that it held the previous root key");
     });
 }
 

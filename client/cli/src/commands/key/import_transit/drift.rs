@@ -209,7 +209,7 @@ fn find_versions_retired_there(old: &OldKey, here: &v1::Key) -> Option<Drift> {
 
     DriftKind::RetiredThere.for_versions(retired, |versions| match here.primary_version < lowest {
         true => format!(
-            "the old server refuses all new values of Claviger, because its min_decryption_version is {lowest}; lower that \
+            "the old server refuses every value that Claviger creates, because its min_decryption_version is {lowest}; lower that \
              setting to {}, and import the key with --yes",
             here.primary_version
         ),
