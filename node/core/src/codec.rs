@@ -220,7 +220,7 @@ macro_rules! labeled_enum {
             fn read(r: &mut $crate::codec::Reader<'_>) -> Result<Self, $crate::codec::Malformed> {
                 let code = r.u8()?;
                 let found = Self::ALL.iter().copied().find(|one| *one as u8 == code);
-                found.ok_or($crate::codec::Malformed::Unknown(concat!("a value of ", stringify!($name), " has an unknown number")))
+                found.ok_or($crate::codec::Malformed::Unknown(concat!("the encoded number is not a known ", stringify!($name))))
             }
         }
     };

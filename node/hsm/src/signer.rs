@@ -89,8 +89,7 @@ impl Pkcs11Signer {
         act: impl FnOnce(&Login) -> Result<T, HsmKeyFailed> + Send + 'static,
     ) -> HsmKeyFuture<T> {
         if self.is_stuck() {
-            let why =
-                "the probe or all signing threads hang in the PKCS #11 module; restart the node if they do not return";
+            let why = "the health probe hangs in the PKCS #11 module, or all signing threads hang there; restart the node if this lasts";
             return Box::pin(std::future::ready(Err(HsmKeyFailed::Unavailable(why.into()))));
         }
         self.signing.run(IfAbandoned::Skip, act)

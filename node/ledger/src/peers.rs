@@ -59,7 +59,7 @@ impl fmt::Display for FrameRejection {
         f.write_str(match self {
             FrameRejection::NotInitialized => "this node has no genesis yet",
             FrameRejection::Unreadable => "the frame cannot be read",
-            FrameRejection::OtherCluster => "the frame is of another cluster",
+            FrameRejection::OtherCluster => "the frame belongs to another cluster",
             FrameRejection::OtherTarget => "the frame is for another node",
             FrameRejection::OtherNumber => "the peer's certificate and the message name different sender nodes",
             FrameRejection::NotMember => "the sender is not in the member list",

@@ -146,7 +146,7 @@ fn refuses_frames_of_non_members_and_says_why() {
             "the certificate's key is not the one in the member list",
             "the peer's certificate and the message name different sender nodes",
             "the sender's disk is not the one in the member list",
-            "the frame is of another cluster",
+            "the frame belongs to another cluster",
             "the frame is for another node",
             "the sender is not in the member list",
         ];

@@ -386,7 +386,7 @@ impl Canonical for Operation {
             .iter()
             .copied()
             .find(|op| *op as u16 == code)
-            .ok_or(Malformed::Unknown("an operation has an unknown number"))
+            .ok_or(Malformed::Unknown("the encoded number is not a known operation"))
     }
 }
 
