@@ -1,5 +1,5 @@
 //! CreateAlias, UpdateAlias, DeleteAlias and ListAliases. Terraform and Ansible find keys by their aliases, so a key's own name
-//! also counts as an alias, which cannot be changed. A generated key name does not count as an alias.
+//! also counts as an alias. This implicit alias cannot be changed. A key with a generated name has no implicit alias.
 
 use crate::EMPTY_ANSWER;
 use crate::fields::RequestFields;

@@ -12,7 +12,7 @@ const DEPTH_MAX: usize = 8;
 pub const PLAINTEXT_BYTES_MAX: usize = 4_096;
 /// Maximum size of a ciphertext, a signature or a MAC, as in AWS.
 pub const CIPHERTEXT_BYTES_MAX: usize = 6_144;
-/// Minimum length at which a value can be reported as undecoded Base64. The shortest MAC has 44 bytes in Base64.
+/// Values shorter than this are never reported as undecoded Base64. The shortest MAC is 44 bytes long in Base64.
 const UNDECODED_BYTES_MIN: usize = 40;
 /// Fields of AWS KMS whose features Claviger lacks.
 const UNSUPPORTED: [&str; 6] =
@@ -94,8 +94,8 @@ impl RequestFields {
     }
 }
 
-/// Returns an error message if a ciphertext, signature or MAC looks like Base64 text. Real values contain many random bytes, so the
-/// caller must have forgotten to decode this value.
+/// Returns an error message if a ciphertext, signature or MAC looks like Base64 text. A real value contains many random bytes, so
+/// it does not look like text. A value that does was most likely not decoded by the client.
 pub fn describe_undecoded_value(field: &str, value: &[u8]) -> Option<String> {
     let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=-_\" \r\n".contains(byte);
     (value.len() >= UNDECODED_BYTES_MIN && value.iter().all(is_base64)).then(|| {

@@ -131,7 +131,8 @@ impl KeySpec {
     }
 }
 
-/// Returns the default scheme unless `algorithm` is an RSA algorithm. Other key types have only one scheme in this API.
+/// Returns the scheme of an RSA signing algorithm, and the default scheme for any other `algorithm`. Only RSA keys have more than
+/// one scheme in this API.
 pub fn parse_signature_scheme(algorithm: &str) -> SignatureScheme {
     use HashAlgorithm::{Sha256, Sha384, Sha512};
     use SignaturePadding::{Pkcs1, Pss};

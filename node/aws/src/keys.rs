@@ -58,7 +58,7 @@ impl AwsKey {
         AwsKey::fetch(scope, id).await
     }
 
-    /// As [`AwsKey::fetch_to_read`], but refuses an alias, and a key that is pending deletion.
+    /// Like [`AwsKey::fetch_to_read`], but fails if `KeyId` is an alias or if the key is pending deletion.
     pub async fn fetch_to_change(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<AwsKey, Refusal> {
         let id = KeyId::take_without_alias(&mut fields, "KeyId")?;
         fields.refuse_remaining()?;

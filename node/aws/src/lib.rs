@@ -53,8 +53,8 @@ pub struct AwsRequest<'a> {
 
 /// Authenticates, answers and audits one request. `stranger` is the connection's session, which has no authenticated caller.
 ///
-/// Before a KMS call runs, its authenticated session is passed to `admit`. This must happen first, because a rotation can take
-/// longer than the time limit for unauthenticated connections.
+/// Before a KMS call runs, its authenticated session is passed to `admit`, which marks the connection as authenticated. Otherwise a
+/// slow call, such as a key rotation, could exceed the time limit for unauthenticated connections.
 pub async fn handle_request(
     stranger: &Session,
     request: &AwsRequest<'_>,
@@ -148,8 +148,8 @@ async fn answer_kms_call(
 
     let scope = &CallScope::new(session, signed.region, intended_operation(call))?;
     let answer = match dispatch_kms_call(scope, request, format, call).await {
-        // If the alias now points to another key, retry with that key. This is safe, because calls that change a key never use a
-        // stale alias.
+        // The call may have failed because it used a stale alias. If the alias now points to another key, retry with that key. The
+        // retry is safe, because calls that change a key never use a stale alias.
         Err(refusal) if !refusal.code.is_fault_of_node() => match Box::pin(scope.has_alias_moved()).await {
             Ok(true) => Box::pin(dispatch_kms_call(scope, request, format, call)).await,
             Ok(false) => Err(refusal),

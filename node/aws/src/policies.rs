@@ -1,6 +1,7 @@
-//! Key policies and grants. Every key has AWS's default policy, which leaves all decisions to the account. No key has grants. We
-//! reject a policy with a different meaning, because we would not enforce it. We store an equivalent policy as it was written,
-//! because Terraform polls until it reads its own policy back.
+//! Key policies and grants. Every key has AWS's default policy, which leaves all decisions to the account. No key has grants.
+//!
+//! We reject any policy that is not equivalent to the default policy, because we would not enforce it. We store the exact text of an
+//! equivalent policy, because Terraform polls until it reads back the policy that it sent.
 
 use crate::fields::RequestFields;
 use crate::key_id::{CallScope, KeyArn};

@@ -69,8 +69,8 @@ impl ReplyFormat {
         self.protocol != Protocol::Kms
     }
 
-    /// Returns the value of the header [`ANSWER_ID_HEADER`]. The audit log omits this ID, because records with different IDs cannot
-    /// be merged.
+    /// Returns the value of the header [`ANSWER_ID_HEADER`]. The audit log omits this ID, because a unique ID in each record would
+    /// prevent the log from merging records.
     pub fn request_id(&self) -> &str {
         &self.request_id
     }

@@ -16,8 +16,8 @@ pub fn configure() {
 }
 
 /// Pins glibc's mmap threshold. glibc gives each block above the threshold its own mapping, and unmaps the block when it is freed.
-/// Unless the threshold was set explicitly, glibc then raises it. RocksDB's later write buffers would come from the heap, and the
-/// heap would not return their memory after a flush.
+/// By default, freeing such a block also raises the threshold. RocksDB's later write buffers would then come from the heap, which
+/// would not return their memory to the system after a flush.
 #[cfg(target_env = "gnu")]
 fn keep_large_blocks_out_of_the_heap() {
     /// glibc's initial mmap threshold.

@@ -24,8 +24,8 @@ const PART_MS_MAX: u64 = 30_000;
 const PART_BYTES: usize = 256 << 10;
 /// Maximum total size of long messages that a node has not answered yet. One certificate may use half of this budget.
 const LONG_BYTES_MAX: usize = 256 << 20;
-/// Maximum total size of long responses that wait to be sent: per node, and per certificate. Only responses to short requests count
-/// here, for example a long list.
+/// Maximum total size of long responses that wait to be sent: per node, and per certificate. A long response counts here only if
+/// its request was short, as when a caller asks for a long list.
 const ANSWERS_BYTES_MAX: usize = 256 << 20;
 const ANSWERS_BYTES_PER_KEY_MAX: usize = 32 << 20;
 /// A message or response of up to this many bytes counts as short. A short message or response is never rejected because of load

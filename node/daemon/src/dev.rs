@@ -49,7 +49,7 @@ type BoxError = Box<dyn std::error::Error>;
 /// The options of `clavigerd dev`.
 pub struct DevOptions {
     pub listen: SocketAddr,
-    /// Whether `listen` and the addresses in `protocols` may be other than loopback.
+    /// Whether `listen` and `protocols` may use non-loopback addresses.
     pub allow_remote: bool,
     pub keys: Vec<DevKey>,
     pub short_periods: bool,

@@ -1,6 +1,6 @@
 //! The file `node.pub` in the data folder holds the number and the public key of the node that last started there. `clavigerd check`
-//! reads this file to detect that the node's key was replaced, while the node is still running and can be saved. It cannot use the
-//! database for this, because the running node has the database open.
+//! reads this file to detect that the node's key was replaced. The operator can then fix the mistake while the node is still running.
+//! The check cannot use the database instead, because the running node has the database open.
 
 use crate::config::DaemonConfig;
 use claviger_env::network::PeerCertificate;

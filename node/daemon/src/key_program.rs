@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 /// Time limit for one run of the program. A hardware TPM can need many seconds to derive its primary key.
 pub const RUN_TIME_MAX: Duration = Duration::from_secs(30);
-/// While the program works, a probe runs it again only after this time. The external key store may bill and log each run.
+/// After a successful run, probes wait this long before they rerun the program. The external key store may bill and log each run.
 const RECHECK_AFTER: Duration = Duration::from_secs(300);
 /// The first and the longest pause before a retry. The pause doubles with each retry.
 const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));

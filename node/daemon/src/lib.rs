@@ -134,8 +134,8 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
         Ok(compared) => compared.map_err(|other| other.to_string())?,
         Err(e) => writeln!(text, "# tls.peers: the key was not compared with the key in the data folder: {e}")?,
     }
-    // Only warn about an unusable data folder. A service may run this check before each start. The check must pass so that the start
-    // itself fails with exit status 3, because only that status stops the service from retrying.
+    // Only warn about an unusable data folder. A service manager may run this check before each start, and it stops retrying only if
+    // the node exits with status 3. So the check must pass, and let the node itself start and exit with that status.
     let obstacle = describe_unusable_data_folder(&config);
     if let Some(obstacle) = &obstacle {
         writeln!(text, "# node: {obstacle}")?;
@@ -152,8 +152,8 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
         writeln!(text, "# hsm: the program was not run; `clavigerd hsm-key` tries it")?;
     }
     if let Some(HsmSection::Pkcs11(hsm)) = &config.hsm {
-        // Only warn, because a node can still vote without its HSM. Do not log in to the HSM here. A service may run this check
-        // before each start, and a wrong PIN would then be tried twice: by the check and by the node.
+        // Only warn about HSM problems, because a node can still vote without its HSM. Do not log in to the HSM here. A service
+        // manager may run this check before each start, and a wrong PIN would then be tried twice: by the check and by the node.
         let pin = tls::read_pin(&hsm.pin_file).map(drop).map_err(|error| error.to_string());
         let module_exists =
             std::fs::metadata(&hsm.module).map(drop).map_err(|e| format!("{}: {e}", hsm.module.display()));

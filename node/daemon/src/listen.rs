@@ -159,8 +159,8 @@ pub fn configure_grpc_server(limits: &LimitsSection) -> Server {
     // reset per stream. More resets close the connection, as a defence against the rapid reset attack (CVE-2023-44487).
     let pending_resets_max = (limits.streams_per_connection as usize).max(PENDING_RESETS_MIN);
 
-    // Do not set a grace period for the connection age: with a grace period, tonic 0.14.9 never sends GOAWAY. Without one, calls and
-    // streams in flight continue after the age limit.
+    // Do not set a grace period for the connection age: with a grace period, tonic 0.14.9 never sends GOAWAY. Because there is no
+    // grace period, calls and streams in flight continue after the age limit.
     let server = match limits.connection_age_seconds {
         0 => Server::builder(),
         seconds => Server::builder().max_connection_age(Duration::from_secs(seconds)),

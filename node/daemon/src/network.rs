@@ -46,9 +46,9 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 const CONNECT_MS_MAX: u64 = 2_000;
 /// After a failed dial, the address is not dialled again for this many milliseconds.
 const REDIAL_PAUSE_MS: u64 = 50;
-/// If a connection has answered nothing for this long, new calls move to a new connection. The value is twice the longest round trip.
-/// A new connection recovers sooner, because it retries every second. On the old connection, TCP doubles its retransmission delay
-/// after each lost packet, so the silence can last twice as long as the outage.
+/// If a connection has answered nothing for this long, new calls move to a new connection. The value is twice the longest supported
+/// round-trip time. After a network outage, a new connection recovers sooner, because connecting is retried every second. On the
+/// old connection, TCP doubles its retransmission delay after each lost packet, so the silence can last twice as long as the outage.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// A connection that is silent for this long is dropped.
 const DROPPED_AFTER: Duration =
@@ -108,8 +108,8 @@ impl Network for PeerNetwork {
                 }
                 let connection =
                     pool.reuse_connection_or_dial(&pool_key)?.await.map_err(|_| PeerCallFailed::Unreachable)?;
-                // Check even a connection that was just returned. An earlier call may have opened it long ago, and given up before
-                // using it.
+                // Check the connection even if this call is the first to use it. An earlier call may have opened it long ago, and
+                // given up before using it.
                 if !connection.is_usable(pool.clock.now()) {
                     return Err(PeerCallFailed::Unreachable);
                 }
@@ -196,8 +196,8 @@ impl PeerConnectionPool {
     /// congested.
     fn replace_if_stalled(self: &Arc<Self>, old: &OutboundConnection, pool_key: &PoolKey) -> Option<SharedDial> {
         let mut replacement = old.replacement.lock().unwrap_or_else(PoisonError::into_inner);
-        // Never replace the connection for long frames. On a slow link, a long frame can exceed the stall timeout on a working
-        // connection.
+        // Never replace the connection that carries long frames. On a slow link, sending a long frame can take longer than the stall
+        // timeout even though the connection works.
         if pool_key.long || !old.pending.is_stalled() {
             *replacement = None;
             return None;

@@ -2,7 +2,7 @@
 //! into one write.
 //!
 //! The protocol is not gRPC, because a gRPC call per frame would cost several times as much as the Raft frame itself. That cost
-//! matters, because every read waits for such a frame.
+//! matters, because every read from the key store waits for a Raft frame.
 
 use bytes::{Buf, BufMut, BytesMut};
 use claviger_env::network::FRAME_BYTES_MAX;

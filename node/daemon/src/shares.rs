@@ -1,5 +1,6 @@
-//! Divides a limit on connections, requests or bytes among callers. Usage is counted per caller key. It is also counted per SPIFFE
-//! ID, because a workload can have any number of keys: every pod has its own key, and can get new keys freely.
+//! Divides a limit on connections, requests or bytes among callers. Usage is counted per key, which here means a caller's
+//! certificate or credential. Usage is also counted per SPIFFE ID, because a workload can have any number of keys: every pod has its
+//! own key, and can get new keys freely.
 
 use claviger_core::name::Digest;
 use claviger_core::policy::Caller;
@@ -54,8 +55,8 @@ impl ToHolder for PeerCertificate {
 #[derive(Clone, Copy)]
 pub struct ShareRules {
     pub total_max: usize,
-    /// The limit per key. If None, a key may take half of the capacity that other keys leave free. Use None for resources that can be
-    /// held forever. If a limit is set, a key's first request or message is always allowed.
+    /// The limit per key. If this is Some, a key's first request or message is always allowed. If this is None, a key may take half of
+    /// the capacity that other keys leave free. Use None for resources that can be held forever.
     pub per_key_max: Option<usize>,
     /// The amount that each key with a cluster role can always take, even beyond `total_max`.
     pub reserved_per_key: usize,

@@ -25,7 +25,7 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 use v1::key_management_service_server::{KeyManagementService, KeyManagementServiceServer};
 
-/// The longest request has 64 KiB each of ciphertext and additional data.
+/// This limit leaves room for the longest request, which has 64 KiB of ciphertext and 64 KiB of additional data.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 
 type CallResult<T> = Result<T, ServiceError>;

@@ -111,7 +111,7 @@ impl TokenKey {
         }
     }
 
-    /// Checks that the key still works, by unlocking the witness.
+    /// Checks that the key still works, by unlocking the stored test data.
     pub fn check_still_decrypts(&self, session: &Raw) -> SessionResult<()> {
         let unlocked = self.decrypt_or_unwrap_secret(session, &self.witness, WITNESS)?;
         if !constant_time_eq(unlocked.expose(), &sha256(&[WITNESS]).0) {

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-/// How long to wait for running calls to return before the module is finalized. A probe's total timeout is three seconds.
+/// How long to wait for running calls to return before the module is finalized. The wait must fit into a probe's total timeout of
+/// three seconds.
 const CALLS_END_WAIT: Duration = Duration::from_secs(1);
 
 /// The sessions and object handles of one login. They are valid until the module is finalized. After that, the module may reuse the

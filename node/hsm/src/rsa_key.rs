@@ -1,5 +1,5 @@
-//! Locks secrets with an RSA key, for devices that have neither AES-GCM nor key wrap. The node encrypts with the public key, because
-//! some devices only decrypt.
+//! Locks secrets with an RSA key, for devices that have neither AES-GCM nor key wrap. The node itself encrypts with the public key,
+//! because some devices can decrypt but cannot encrypt.
 
 use crate::token::{SessionFailed, SessionResult, label_attribute};
 use aws_lc_rs::rsa::{self, OaepAlgorithm, OaepPublicEncryptingKey, PublicEncryptingKey};

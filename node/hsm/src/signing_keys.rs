@@ -69,8 +69,8 @@ fn in_session<T>(login: &Login, act: impl Fn(&Session) -> Result<T, Failure>) ->
 }
 
 pub fn generate(login: &Login, key_type: HsmKeyType, id: MaterialId) -> Result<HsmKey, HsmKeyFailed> {
-    // Search before generating, because the search is retried and so replaces a dead session. The generation itself is never retried,
-    // because a retry might create two keys.
+    // Search before generating. If the session is dead, the search is retried in a new session, so the generation gets a working one.
+    // The generation itself is never retried, because a retry might create two keys.
     if !in_session(login, |session| Ok(session.find_objects(&names(id))?))?.is_empty() {
         return Err(HsmKeyFailed::Doubled);
     }
@@ -93,8 +93,8 @@ fn generate_pair(
     key_type: HsmKeyType,
     id: MaterialId,
 ) -> Result<Vec<u8>, Failure> {
-    // Enable no uses for the public key. The node uses this key only in software, and tpm2-pkcs11 refuses a template that enables
-    // even the correct uses.
+    // Set no usage attribute of the public key to true. The node uses this key only in software, and tpm2-pkcs11 refuses a template
+    // that enables any usage, even a correct one.
     let mut public = [&names(id)[..], &[Attribute::Token(true), Attribute::Wrap(false)]].concat();
     public.extend(key_type.curve_parameters().map(Attribute::EcParams));
     if let HsmKeyType::Rsa(bits) = key_type {

@@ -76,8 +76,9 @@ impl TokenWorker {
     }
 
     pub fn check_key_still_works(&mut self) -> Result<(), HsmFailed> {
-        // If a call has failed, finalize the module to force a reconnect: some modules reconnect to their device only after that.
-        // Without a slot key, the probe might not notice the failure, because the module may answer it without asking the device.
+        // If a call has failed, finalize the module, because some modules reconnect to their device only after being finalized. This
+        // is needed only if there is no slot key. In that case the module may answer the probe without asking the device, so the probe
+        // might not notice the failure.
         let has_failed = self.shared_login.call(|login| login.has_failed.load(Ordering::Relaxed)) == Some(true);
         if has_failed && self.settings.key.is_none() && self.logged_in_at.elapsed() >= RENEW_LOGIN_AFTER {
             self.finalize_module();
@@ -232,9 +233,9 @@ impl TokenWorker {
         cause
     }
 
-    /// Finalizes the module, so that it can be initialized again. A module finds a removed token again only after a new
-    /// initialization. If another thread hangs in the module, finalizing could crash the process, so it is postponed to a later
-    /// attempt.
+    /// Finalizes the module, so that it can be initialized again. If a token was removed and has come back, the module finds it only
+    /// after a new initialization. If another thread hangs in the module, finalizing could crash the process, so finalizing is
+    /// postponed to a later attempt.
     fn finalize_module(&mut self) {
         self.session = None;
         let is_idle = self.shared_login.withdraw();

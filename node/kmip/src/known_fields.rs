@@ -16,7 +16,7 @@ pub fn check_batch_item(operation: KmipOperation, item: &TtlvItem) -> Result<()>
         parameters.refuse_unknown_fields(CRYPTOGRAPHIC_PARAMETERS)?;
     }
 
-    // These operations allow the field only once. Other operations may repeat the same field to form a list.
+    // Each of these operations allows the field named below only once. Other operations may repeat that field to form a list.
     let single = match operation {
         KmipOperation::AddAttribute | KmipOperation::ModifyAttribute => Tag::Attribute,
         KmipOperation::DeleteAttribute => Tag::AttributeName,

@@ -8,7 +8,8 @@ use claviger_core::name::Digest;
 use claviger_core::object::{ObjectAttribute, ObjectMetadata, ObjectRecord};
 
 pub const DIGEST: &str = "Digest";
-/// Only generated keys have this attribute, and nothing else distinguishes them from registered keys. A KMIP client cannot set it.
+/// The attribute that marks a key as generated. Nothing else distinguishes a generated key from a registered key. A KMIP client
+/// cannot set this attribute.
 const GENERATOR: &str = "Random Number Generator";
 
 pub fn mark_as_generated(metadata: &mut ObjectMetadata) {

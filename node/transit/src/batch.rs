@@ -14,7 +14,7 @@ const BATCH_MS_MAX: u64 = 90_000;
 pub struct BatchStyle {
     /// The HTTP status if only individual items failed. `partial_failure_response_code` overrides it if at least one item succeeded.
     pub failure_status: u16,
-    /// The fields of a failed item beside `error` and `reference`.
+    /// The fields that a failed item has in addition to `error` and `reference`.
     pub failed_item: Value,
     /// Whether a 400 response has an `errors` field in addition to the items. Vault omits that field.
     pub repeats_error: bool,

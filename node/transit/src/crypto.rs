@@ -176,7 +176,7 @@ pub fn parse_encrypt_request(
     format: KeyFormat,
     fields: &mut RequestFields,
 ) -> Result<EncryptRequest, Error> {
-    // A ciphertext opens only with the context that it was made with, so `decrypt` and `rewrap` need no such check.
+    // Only encryption needs the next check. In `decrypt` and `rewrap`, a ciphertext decrypts only with its original context anyway.
     format.require_context_if_derived(fields)?;
     format.check_convergence(fields)?;
 

@@ -217,8 +217,8 @@ pub fn decode_base64(name: &'static str, text: &str, bytes_max: usize) -> FieldR
     }
 
     let text: Vec<u8> = text.bytes().filter(|byte| !b"\r\n".contains(byte)).collect();
-    // Go ignores the unused bits before padding. Without padding, require those bits to be 0: otherwise `user12` and `user13` would
-    // decode to the same context.
+    // If the text is padded, ignore the unused bits of its last character, as Go does. If it is not padded, require those bits to be
+    // 0. Otherwise `user12` and `user13` would decode to the same context.
     let encoding = if text.contains(&b'=') { &BASE64_MIME_PERMISSIVE } else { &BASE64_NOPAD };
     let bytes = encoding.decode(&text).map_err(|_| BadField(name, "must be base64"))?;
     if bytes.len() <= bytes_max { Ok(bytes) } else { Err(too_long) }

@@ -74,8 +74,9 @@ impl KeyFormat {
         Ok(())
     }
 
-    /// Vault reads `convergent_encryption` only when `encrypt` creates the key. Keys in Claviger's format reject the field: their
-    /// ciphertexts are not deterministic, so lookups by ciphertext would find nothing.
+    /// Checks the field `convergent_encryption`. RSA keys and keys in Vault's format ignore the field, because Vault reads it only when
+    /// `encrypt` creates the key. Keys in Claviger's format reject it if it is set: their ciphertexts are not deterministic, so lookups
+    /// by ciphertext would find nothing.
     pub fn check_convergence(self, fields: &mut RequestFields) -> Result<(), InvalidRequest> {
         if self.is_headerless() {
             fields.take_bool("convergent_encryption")?;

@@ -3,8 +3,8 @@
 use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, RsaScheme, TransitCipher, TransitMode};
 use claviger_core::error::InvalidRequest::{self, BadField};
 
-/// Vault's RSA keys support every scheme. The RSA algorithms here support only Vault's default signature scheme, because clients of
-/// version 0.3.0 cannot sign with keys that have several schemes.
+/// In Vault, an RSA key supports every signature scheme. The RSA algorithms in this table support only Vault's default scheme,
+/// because Claviger 0.3.0 clients cannot sign with keys that have several schemes.
 const TYPES: [(&str, Algorithm); 9] = [
     ("aes256-gcm96", Algorithm::Aes256Gcm),
     ("ed25519", Algorithm::EcSignEd25519),

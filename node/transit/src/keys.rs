@@ -182,7 +182,7 @@ fn min_encryption_version(key: &KeyRecord) -> u32 {
 fn with_min_encryption_version(key: &KeyRecord, version: u32) -> Labels {
     let mut labels = key.labels.clone();
     match version {
-        // Remove the label only from other keys. The service does not allow removing it from an imported Transit key.
+        // The service does not allow removing the label from an imported Transit key, so such a key gets the label value 0 instead.
         0 if !key.algorithm.is_transit() => labels.remove(&parse_label(MIN_ENCRYPTION_LABEL)),
         _ => labels.insert(parse_label(MIN_ENCRYPTION_LABEL), parse_label(&version.to_string())),
     };

@@ -30,7 +30,7 @@ enum PublicKeyFormat {
 }
 
 fn newest_usable_versions(key: &KeyRecord) -> impl Iterator<Item = &KeyVersion> {
-    // Only signing keys publish a version before it is the primary one.
+    // A version that is newer than the primary version is published only if the key is a signing key.
     let is_published =
         |version: &&KeyVersion| version.number <= key.primary || is_asymmetric_signing_key(key.algorithm);
     let is_usable = |version: &&KeyVersion| key.version_for_decryption(version.number).is_ok();

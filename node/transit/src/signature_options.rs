@@ -247,8 +247,8 @@ fn choose_hash(name: &str, algorithm: Algorithm, own: HashAlgorithm) -> Result<H
 }
 
 /// Pads or truncates a digest, because Vault signs a digest of any length, whichever hash the request names. ECDSA reads the digest
-/// as a number, and ignores the bits beyond the length of the curve's order (FIPS 186-5 §6.4.1). The order of P-521 is longer than
-/// our longest digest, so a longer digest cannot be truncated for that curve.
+/// as a number, and ignores the bits beyond the length of the curve's order (FIPS 186-5 §6.4.1). For P-521, a digest of more than
+/// 512 bits is rejected: truncating it to 512 bits, our longest digest, would drop bits that ECDSA uses.
 fn fit_ecdsa_digest(digest: &[u8], own: HashAlgorithm) -> Result<Vec<u8>, InvalidRequest> {
     let length = digest_bytes(own);
     if digest.is_empty() || (own == Sha512 && digest.len() > length) {

@@ -216,8 +216,8 @@ impl Signer<'_> {
         };
         let Some(mut key) = service.inspect_key(ctx, &self.name, describe).await? else { return Ok(None) };
 
-        // An imported asymmetric key may come from `claviger key import` rather than from Vault, and its signatures must not
-        // change. So imitate Vault only if the tenant is migrating or has migrated from Vault.
+        // An imported asymmetric key may come from `claviger key import` rather than from Vault. The signatures of such a key must
+        // not change, so imitate Vault only if the tenant is migrating or has migrated from Vault.
         if key.is_from_vault && !key.algorithm.is_transit() {
             key.is_from_vault = service.read_local_transit_move(&self.name.tenant)? != TransitMove::None;
         }

@@ -16,7 +16,8 @@ use serde_json::{Map, Value, json};
 /// The Vault version that nodes report. Terraform uses it to decide which requests to send.
 const VERSION: &str = "1.14.0+claviger";
 const TOKEN: &str = "certificate";
-/// Vault's default lease. The token never expires, but OpenBao's agent treats a lease of 0 as expired and logs in again in a tight loop.
+/// The lease that is reported for the dummy token, equal to Vault's default. The token never expires, but a lease of 0 would make
+/// OpenBao's agent treat the token as expired and log in again in a tight loop.
 const LEASE_SECONDS: u64 = 32 * 86_400;
 /// A fixed name that hides the cluster's real name, because unauthenticated clients can read the status.
 const CLUSTER_NAME: &str = "claviger";

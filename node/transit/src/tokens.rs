@@ -81,7 +81,7 @@ pub async fn handle(
         ("POST", ["token", "create"], _) => {
             refuse_restrictions_of_child(fields)?;
             let parent = session.connection.token_expires_at().map(|end| end.ms_since(session.now()));
-            // A login token must be valid for at least one second.
+            // The child token cannot outlive its parent, and a login token must be valid for at least one second.
             if parent.is_some_and(|ms| ms < 1_000) {
                 return Err(TokenRefused::Expired.into());
             }
@@ -193,8 +193,8 @@ pub fn describe_token(session: &Session, token: &str, path: &str, created: UnixM
         "renewable": end.is_some(),
     });
 
-    // node-vault-client adds `ttl` to `last_renewal_time`, or to `creation_time` if that field is missing. Without the field, the
-    // client would discard a token after half its lifetime.
+    // node-vault-client computes the expiry as `last_renewal_time` plus `ttl`. Without `last_renewal_time`, it would use
+    // `creation_time` instead, and would discard a token after half its lifetime.
     if end.is_some() {
         data["last_renewal_time"] = (now.0 / 1_000).into();
         data["last_renewal"] = format_time(now).into();
@@ -211,8 +211,8 @@ fn reply_with_token(session: &Session, token: &str, end: Option<UnixMs>) -> Rout
     Ok(auth_reply(token, &credential_id(session), metadata, seconds_left(session, end)))
 }
 
-/// Builds a login response. A token with a lease is marked as `renewable`, because Spring Vault replaces only such tokens. Spring
-/// Vault logs in again when a renewal leaves little time.
+/// Builds a login response. A token with a lease is marked as `renewable`, because Spring Vault replaces only renewable tokens. It
+/// first tries to renew the token, and logs in again if little time remains after the renewal.
 pub fn auth_reply(token: &str, accessor: &str, metadata: Value, lease_seconds: u64) -> TransitReply {
     let mut reply = TransitReply::with_data(Value::Null);
     reply.json["auth"] = json!({

@@ -17,7 +17,7 @@ use hyper::Request;
 use hyper::body::Incoming;
 use std::sync::Arc;
 
-// Unauthenticated clients send these bodies, so a body must be too short to count against the limits on long messages.
+// Bodies are read before authentication. Keep them short, so that unauthenticated clients cannot use up the budget for long messages.
 const _: () = assert!(BODY_BYTES_MAX <= SHORT_BYTES);
 
 pub async fn serve_connection(stream: CallerStream, session: Session, in_flight: InFlightLimit, stop: StopSignal) {

@@ -18,8 +18,8 @@ pub fn find_token(headers: &HeaderMap) -> Result<&[u8], TokenRefused> {
     if tokens.all(|other| other == first) { Ok(first) } else { Err(TokenRefused::Conflicting) }
 }
 
-/// Authenticates the result of [`find_token`]. Returns the connection of the unauthenticated session `stranger`, with the caller that
-/// the token identifies.
+/// Authenticates the result of [`find_token`]. `stranger` is the unauthenticated session. Returns that session's connection, with
+/// its caller set to the identity that the token proves.
 ///
 /// # Errors
 /// Fails if the token is missing or invalid. If the node cannot check any tokens, that error takes precedence, so that clients retry.

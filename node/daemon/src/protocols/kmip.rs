@@ -42,9 +42,9 @@ async fn answer_requests(
             }
         };
 
-        // Close the connection if the node is not open, because a client fails over after a lost connection but not after an error.
-        // Do not close it when only the quorum is lost. The quorum often returns within seconds, and Ceph would keep trying to use
-        // the closed connection.
+        // Close the connection if the node is not unsealed, because a client fails over after a lost connection but not after an
+        // error. Keep the connection if the node has only lost its quorum. The quorum often returns within seconds, and if we closed
+        // the connection, Ceph would keep trying to use it.
         if session.current_seal_state() != NodeSealState::Open {
             return Ok(());
         }

@@ -119,8 +119,8 @@ fn reserve_working_memory(counted: &ByteReservation, body: &[u8]) -> bool {
     working_bytes == 0 || counted.grow_to_and_check_fit(body.len() + working_bytes)
 }
 
-/// Audits a refusal, except in two cases. A request over a limit is only counted, as on the other listeners. A request is also not
-/// audited if this node could not check its token, because the record would describe it as unauthenticated.
+/// Audits a refusal, except in two cases. A request over a limit is only counted, as on the other listeners. A request whose token
+/// this node could not check is not audited either, because the record would wrongly describe the request as unauthenticated.
 async fn audit_unless_retryable(session: &Session, head: &Parts, refusal: TransitReply) -> TransitReply {
     match refusal.status {
         OVERLOADED | 500.. => refusal,

@@ -144,7 +144,8 @@ impl ClientCertVerifier for CallerVerifier {
             Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
                 self.verify_for_any_name(end_entity, intermediates, now)
             }
-            // If our own CA has the same name as the mesh's CA, the mesh's verifier reports a bad signature instead of an unknown issuer.
+            // Try our own CAs after any other error too. If our CA has the same name as the mesh's CA, the mesh's verifier reports a
+            // bad signature instead of an unknown issuer.
             Err(error) => self.verify_for_any_name(end_entity, intermediates, now).map_err(|_| error),
         }
     }

@@ -114,8 +114,8 @@ impl ContentsReader<'_> {
     }
 }
 
-/// Reads one of the node's own CA files. Rejects the new file if it would trust a mesh's CA for all names. If the old file already
-/// conflicts with that mesh in the same way, the mesh's file is at fault instead.
+/// Reads one of the node's own CA files. Rejects the new file if it would trust a mesh's CA for all names. Skips this check for a
+/// mesh that already conflicts with the old file, because in that case the mesh's file is at fault.
 fn read_own_ca(
     file: &Path,
     old: Option<&Arc<Authorities>>,
