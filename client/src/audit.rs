@@ -66,7 +66,7 @@ impl Client {
         Ok((matches.collect(), searched))
     }
 
-    /// As [`Client::search_audit`], but faster for many records. It returns about 10,000 at once.
+    /// Like [`Client::search_audit`], but faster if many records match. It returns about 10,000 records per call.
     ///
     /// A program that only counts calls should pass a `period` of whole seconds, which makes the search of a long log much faster still.
     /// The node may then merge similar records within each period (periods are counted from 1970). A merged record has the sum of the
@@ -115,7 +115,8 @@ impl Client {
         self.read_audit_merged(request, None).await
     }
 
-    /// As [`Client::read_audit`], with the `period` of [`Client::search_audit_in_bulk`]. The request must not set `follow` or `last`.
+    /// Like [`Client::read_audit`], but lets the node merge similar records within each `period`, as
+    /// [`Client::search_audit_in_bulk`] describes. The request must not set `follow` or `last`.
     pub async fn read_audit_merged(
         &self,
         request: v1::ReadAuditRequest,

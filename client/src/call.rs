@@ -95,8 +95,8 @@ impl Client {
         Ok(Client::assemble(config.endpoints.clone(), tls, None, config.deadline, config.connect))
     }
 
-    /// As [`Client::new`], for a program that has a token instead of a certificate. It can use and manage the keys and objects of
-    /// its grants. A new token in the file is used within a second, and at once if a node refuses the old one. An open
+    /// Like [`Client::new`], but authenticates with a token instead of a certificate. The caller can use and manage the keys and objects
+    /// that its grants cover. A new token in the file is used within a second, and at once if a node refuses the old one. An open
     /// [`Client::pipeline`] keeps the token that it was opened with, and ends when that token is no longer valid.
     pub fn with_token(config: &TokenConfig) -> Result<Self, Error> {
         let tls = ReloadingCredentials::load(TlsFiles::Authorities(config.ca.clone()), config.domain.as_deref())?;
@@ -104,7 +104,7 @@ impl Client {
         Ok(Client::assemble(config.endpoints.clone(), tls, token_file, config.deadline, config.connect))
     }
 
-    /// Returns a client with the same settings and credentials that shares no other state with this one. This method reads no files. A
+    /// Returns a copy of this client that has the same settings and credentials, but shares no other state. This method reads no files. A
     /// forked child can use the copy, provided that no thread of the parent was using the copy during the fork.
     #[must_use]
     pub fn copy_without_connections(&self) -> Self {
@@ -255,7 +255,7 @@ impl Client {
         self.call_with_deadline(self.shared.deadline, retry_policy, request, send).await
     }
 
-    /// As [`Client::call_with_failover`], with a deadline of its own.
+    /// Like [`Client::call_with_failover`], but uses `deadline` instead of the client's deadline.
     pub(crate) async fn call_with_deadline<Req, Resp, SendFn, Fut>(
         &self,
         deadline: Duration,
@@ -466,7 +466,7 @@ impl Client {
         }
     }
 
-    /// A caller with a token uses the health check, because it may not ask for the cluster's status. Other callers use
+    /// A caller with a token uses the health check, because it is not allowed to read the cluster's status. Other callers use
     /// the status, because the health check of a node before 0.3.0 ignores the quorum.
     async fn ask_once_if_serving(&self, index: usize) -> bool {
         let limit = self.deadline();

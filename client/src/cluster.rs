@@ -68,8 +68,8 @@ impl Client {
         self.with_header(headers::SUCCESSOR, successor.into()).transfer_leader().await
     }
 
-    /// As [`Client::create_join_ticket`], for a witness, which never gets the root key. Nodes before 0.6.0 return an ordinary ticket,
-    /// so first check that the cluster's feature level is 10 or higher.
+    /// Like [`Client::create_join_ticket`], but creates a ticket for a witness. A witness never gets the root key. Nodes before 0.6.0
+    /// return an ordinary ticket, so first check that the cluster's feature level is 10 or higher.
     pub async fn create_witness_ticket(
         &self,
         node: u64,

@@ -176,16 +176,16 @@ pub struct TokenConfig {
     /// The file that holds an access key, a login token or a JWT. As with [`Files::key`], a file with an access key is refused if other
     /// users can read it.
     pub token_file: PathBuf,
-    /// As [`Config::deadline`].
+    /// See [`Config::deadline`].
     pub deadline: Duration,
-    /// As [`Config::connect`].
+    /// See [`Config::connect`].
     pub connect: Duration,
-    /// As [`Config::domain`]. If it is set, only the certificates of nodes are accepted.
+    /// See [`Config::domain`]. If this is set, a token port must present a node's certificate.
     pub domain: Option<String>,
 }
 
 impl TokenConfig {
-    /// With the defaults of [`Config::new`].
+    /// Returns a configuration with the same defaults as [`Config::new`].
     pub fn new(endpoints: Endpoints, ca: impl Into<PathBuf>, token_file: impl Into<PathBuf>) -> Self {
         let deadline = Duration::from_millis(CALL_MS);
         let connect = Duration::from_millis(CONNECT_MS);

@@ -25,7 +25,7 @@ impl Client {
         self.encrypt_with(v1::EncryptRequest { name: name.into(), plaintext, context, read: None }).await
     }
 
-    /// As [`Client::encrypt`], with your own read options.
+    /// Like [`Client::encrypt`], but lets you set the read options.
     pub async fn encrypt_with(&self, request: v1::EncryptRequest) -> Result<v1::EncryptResponse, Error> {
         self.call_pipelined_or_unary(rpc::Encrypt, request).await
     }
@@ -43,7 +43,7 @@ impl Client {
         self.decrypt_with(v1::DecryptRequest { name: name.into(), ciphertext, context, ..Default::default() }).await
     }
 
-    /// As [`Client::decrypt`], with your own read options.
+    /// Like [`Client::decrypt`], but lets you set the read options.
     pub async fn decrypt_with(&self, request: v1::DecryptRequest) -> Result<v1::DecryptResponse, Error> {
         self.call_pipelined_or_unary(rpc::Decrypt, request).await
     }
@@ -62,7 +62,7 @@ impl Client {
         self.re_encrypt_with(request).await
     }
 
-    /// As [`Client::re_encrypt`], with another key, another context, or your own read options.
+    /// Like [`Client::re_encrypt`], but lets you choose a destination key, a new context and the read options.
     pub async fn re_encrypt_with(&self, request: v1::ReEncryptRequest) -> Result<v1::ReEncryptResponse, Error> {
         self.call_pipelined_or_unary(rpc::ReEncrypt, request).await
     }
@@ -79,7 +79,8 @@ impl Client {
         self.generate_data_key_with(request).await
     }
 
-    /// As [`Client::generate_data_key`], with another length, without the plaintext, or with your own read options.
+    /// Like [`Client::generate_data_key`], but lets you choose the key's length, omit the plaintext from the answer, and set the read
+    /// options.
     pub async fn generate_data_key_with(
         &self,
         request: v1::GenerateDataKeyRequest,

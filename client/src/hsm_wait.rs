@@ -12,8 +12,8 @@ use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus,
 const WAITS_FOR_HSM: &str = "claviger.hsm.waiting";
 /// The interval between two health checks. It is well below the time after which a node counts as silent (unresponsive).
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// Stop asking after this many negative health checks. One is tolerated, because during the first check the node may still be checking
-/// the caller's rights.
+/// Stop asking after this many negative health checks. A single negative answer is tolerated, because at the first health check the node
+/// may still be verifying the caller's rights.
 const DENIALS_MAX: usize = 2;
 /// After the node reports that it is waiting for its HSM, the attempt continues for at least this long.
 const EXTENSION: Duration = Duration::from_secs(1);

@@ -28,7 +28,8 @@ impl Client {
         self.create_key_by::<rpc::CreateKey>(is_rsa(request.algorithm()), request).await
     }
 
-    /// As [`Client::create_key`], with a description, tags and a protection level. A key in an HSM can take as long as an RSA key.
+    /// Like [`Client::create_key`], but also sets a description, tags and a protection level. Creating a key in an HSM can take as long
+    /// as creating an RSA key.
     pub async fn create_key_with_options(
         &self,
         request: v1::CreateKeyWithOptionsRequest,
@@ -82,8 +83,8 @@ impl Client {
         self.call(rpc::ListKeys, request).await
     }
 
-    /// Changes labels, the lowest version that decrypts, rotation or protection. Fails with `Aborted` if the key is not at the
-    /// expected revision.
+    /// Changes a key's labels, minimum decryption version, rotation period or deletion protection. Fails with `Aborted` if the key is
+    /// not at the expected revision.
     pub async fn update_key(&self, request: v1::UpdateKeyRequest) -> Result<v1::UpdateKeyResponse, Error> {
         self.call(rpc::UpdateKey, request).await
     }
@@ -123,7 +124,7 @@ impl Client {
         }
     }
 
-    /// As [`Client::rotate_key`], but overrides the rule `rotate_after_backup`. Only for cluster administrators.
+    /// Like [`Client::rotate_key`], but overrides the rule `rotate_after_backup`. Only cluster administrators may call this.
     pub async fn force_rotate_key(&self, name: &str) -> Result<v1::RotateKeyResponse, Error> {
         self.call(rpc::ForceRotateKey, message!(v1::ForceRotateKeyRequest { name: name.into() })).await
     }

@@ -78,7 +78,7 @@ impl PipelineAsks {
         self.send(id, Ask::Encrypt(v1::EncryptRequest { name: name.into(), plaintext, context, read })).await
     }
 
-    /// As [`Client::decrypt`].
+    /// Like [`Client::decrypt`], but returns as soon as the item is queued.
     pub async fn decrypt(
         &self,
         id: u64,
@@ -94,7 +94,7 @@ impl PipelineAsks {
         self.send(id, Ask::Decrypt(request)).await
     }
 
-    /// As [`Client::re_encrypt_with`].
+    /// Like [`Client::re_encrypt_with`], but returns as soon as the item is queued.
     pub async fn re_encrypt(&self, id: u64, mut request: v1::ReEncryptRequest) -> Result<(), Error> {
         request.read = self.client.read_options_with_seen_revision(request.read);
         self.send(id, Ask::ReEncrypt(request)).await

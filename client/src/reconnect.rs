@@ -65,7 +65,7 @@ impl Client {
     ) -> Option<OpenChannel> {
         let endpoint = self.node_channel(index);
         let mut connection = refusing.last()?.clone();
-        // A certificate may not identify a node on the token port, because all nodes may present the same certificate there.
+        // On the token port, a certificate does not always identify a node, because all nodes can present the same certificate there.
         let may_share_certificate = self.current_token().is_some();
 
         while *reconnects_left > 0 {

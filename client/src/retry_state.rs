@@ -145,7 +145,7 @@ impl RetryState {
         Ok(())
     }
 
-    /// Limits the time for one node, so that a hanging one leaves time for the others.
+    /// Returns the time limit for one attempt, so that the client still has time to ask other nodes if this node hangs.
     pub(crate) fn attempt_timeout(&self, has_other_addresses: bool) -> Duration {
         let left = self.deadline.saturating_duration_since(Instant::now());
         let has_others = self.node_order.len() > 1 || (has_other_addresses && self.retry_policy == RetryPolicy::Always);

@@ -8,14 +8,14 @@ use tonic::Code;
 
 /// Identities are URIs. Certificates are named by the SHA-256 of their SubjectPublicKeyInfo.
 impl Client {
-    /// Sets the roles and keys of an identity, and replaces its earlier ones. It keeps the rights `reencrypt` and `administer`, which
-    /// [`v1::Role`] does not hold.
+    /// Replaces the roles and keys of an identity. The identity keeps its rights `reencrypt` and `administer`, because
+    /// [`v1::Role`] cannot express them.
     pub async fn set_role(&self, role: v1::Role) -> Result<v1::SetRoleResponse, Error> {
         self.send_set_role(role, None).await
     }
 
-    /// As [`Client::set_role`], but refused as `stale` if the identity's roles have changed since `expected_revision`
-    /// ([`v1::Role::revision`], or 0 if it had none).
+    /// Like [`Client::set_role`], but the call is refused as `stale` if the identity's roles have changed since `expected_revision`.
+    /// Pass the [`v1::Role::revision`] that you read, or 0 if the identity had no roles.
     pub async fn set_role_if_unchanged(
         &self,
         role: v1::Role,
@@ -47,7 +47,7 @@ impl Client {
         self.send_delete_role(identity, None).await
     }
 
-    /// As [`Client::delete_role`], but refused as `stale` if the identity's roles have changed since
+    /// Like [`Client::delete_role`], but the call is refused as `stale` if the identity's roles have changed since
     /// `expected_revision`.
     pub async fn delete_role_if_unchanged(
         &self,

@@ -57,14 +57,14 @@ impl Client {
         self.call(rpc::BeginRecovery, v1::BeginRecoveryRequest { unasked, ..Default::default() }).await
     }
 
-    /// As [`Client::begin_recovery`], but only to rehearse the restore of a snapshot. Check that the mandate in the answer is marked as
-    /// a rehearsal, because an older release requests a real mandate.
+    /// Like [`Client::begin_recovery`], but only rehearses the restore of a snapshot. Check that the mandate in the answer is marked as
+    /// a rehearsal, because a node of an older release requests a real mandate instead.
     pub async fn begin_restore_rehearsal(&self) -> Result<v1::BeginRecoveryResponse, Error> {
         self.call(rpc::BeginRecovery, v1::BeginRecoveryRequest { rehearsal: true, ..Default::default() }).await
     }
 
-    /// As [`Client::begin_recovery`], for a node that keeps the members in `stay` as learners. The call can take 20 seconds, because
-    /// all members must first have been without a leader for ten seconds.
+    /// Like [`Client::begin_recovery`], but the members in `stay` remain in the cluster as learners. The call can take 20 seconds,
+    /// because all members must first have been without a leader for ten seconds.
     pub async fn begin_recovery_with(&self, stay: Vec<u64>) -> Result<v1::BeginRecoveryResponse, Error> {
         self.call(rpc::BeginRecovery, v1::BeginRecoveryRequest { stay, ..Default::default() }).await
     }

@@ -14,7 +14,7 @@ impl Client {
         self.sign_with(v1::SignRequest { name: name.into(), data: Some(data.into()), ..Default::default() }).await
     }
 
-    /// As [`Client::sign`], with a digest or your own read options.
+    /// Like [`Client::sign`], but lets you pass a digest instead of the data, and set the read options.
     pub async fn sign_with(&self, request: v1::SignRequest) -> Result<v1::SignResponse, Error> {
         self.for_one_signature().call(rpc::Sign, request).await
     }
@@ -37,12 +37,12 @@ impl Client {
         self.verify_with(v1::VerifyRequest { name: name.into(), data, signature, version, ..Default::default() }).await
     }
 
-    /// As [`Client::verify`], with a digest or your own read options.
+    /// Like [`Client::verify`], but lets you pass a digest instead of the data, and set the read options.
     pub async fn verify_with(&self, request: v1::VerifyRequest) -> Result<v1::VerifyResponse, Error> {
         self.call(rpc::Verify, request).await
     }
 
-    /// As [`Client::sign_version`], with a choice of hash and padding.
+    /// Like [`Client::sign_version`], but lets you choose the hash function and the padding.
     pub async fn sign_with_options(&self, request: v1::SignWithOptionsRequest) -> Result<v1::SignResponse, Error> {
         let send = |channel, mut request: Request<v1::SignWithOptionsRequest>| {
             if let Some(inner) = &mut request.get_mut().request {
@@ -53,7 +53,7 @@ impl Client {
         self.for_one_signature().call_with_failover(rpc::SignWithOptions::RETRY, request, send).await
     }
 
-    /// As [`Client::verify_with`], with a choice of hash and padding.
+    /// Like [`Client::verify_with`], but lets you choose the hash function and the padding.
     pub async fn verify_with_options(
         &self,
         request: v1::VerifyWithOptionsRequest,

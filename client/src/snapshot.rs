@@ -57,11 +57,11 @@ impl Client {
         }
     }
 
-    /// As [`Client::confirm_snapshot`], and also says which state the snapshot holds. The key versions in that state then count as
-    /// backed up.
+    /// Like [`Client::confirm_snapshot`], but also tells the cluster which state the snapshot holds. The key versions in that state then
+    /// count as backed up.
     ///
-    /// Returns false below feature level 8. The cluster records `point` from level 9 on, and only while a node is open:
-    /// [`Client::backup_status`] shows whether it has.
+    /// Returns false below feature level 8. The cluster records `point` from level 9 on, and only while a node is open.
+    /// [`Client::backup_status`] shows whether `point` was recorded.
     pub async fn confirm_backup(&self, lineage: &[u8; 32], point: v1::BackupPoint) -> Result<bool, Error> {
         self.confirm_backup_with_problem(lineage, point, v1::BackupProblem::Unspecified).await
     }

@@ -253,8 +253,8 @@ struct NodeVerifier {
     provider: Arc<CryptoProvider>,
     domain: Option<String>,
     /// If true, an ordinary server certificate for the host name is also accepted, because `[tls.tokens]` may configure one. That
-    /// certificate must have no URI. Otherwise a caller could pose as a node, because the same CA issues callers' certificates with a
-    /// URI.
+    /// certificate must have no URI. This rule excludes callers' certificates, which have a URI and come from the same CA, so a caller
+    /// cannot pose as a node.
     accepts_host_names: bool,
 }
 

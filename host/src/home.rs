@@ -11,8 +11,8 @@ pub fn find_home_folder() -> Option<PathBuf> {
 }
 
 /// Resolves a path that was read from a configuration file. `base` is the folder of that file. Returns None if the path begins in
-/// the home folder, but the user has no home folder. If a folder named `~` exists, `~` is not expanded, because release 0.1.0
-/// created such a folder.
+/// the home folder, but the user has no home folder. `~` is not expanded if the path exists literally under `base`, because release
+/// 0.1.0 created a folder named `~`.
 pub fn resolve_against_home_or_base(base: &Path, given: &str) -> Option<PathBuf> {
     let literal = base.join(given);
     match HOME.into_iter().find_map(|home| given.strip_prefix(home)?.strip_prefix(is_separator)) {

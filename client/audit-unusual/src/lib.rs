@@ -26,9 +26,9 @@ pub struct Limits {
 }
 
 /// These limits were chosen on the development seeds (`make unusual-table TUNE=1`). A factor of 2 raises four times as many false
-/// alarms for decryptions. A factor of 4 detects no theft at five times the usual volume. A minimum of 1,000 misses one theft in twenty
-/// at twenty times the usual volume. The minimum for signatures was not measured: it is low because a release key signs only a few
-/// files at a time.
+/// alarms for decryptions. A factor of 4 misses every theft that has five times the usual volume. A minimum of 1,000 misses 5 % of
+/// the thefts that have twenty times the usual volume. The minimum for signatures was not measured: it is low because a release key
+/// signs only a few files at a time.
 pub const LIMITS: Limits = Limits { factor: 3, decryptions_min: 300, refusals_min: 50, signatures_min: 10 };
 
 /// What an audit record means to the rules.
@@ -92,7 +92,7 @@ pub struct Finding {
 pub struct Usage {
     /// The hour of the oldest event.
     began: Option<Hour>,
-    /// The hour from which signatures were counted. It is later than `began` if release 0.4.0 started counting, because that release did
+    /// The hour from which signatures were counted. It is later than `began` if the first counts were saved by release 0.4.0, which did
     /// not count signatures.
     #[serde(default)]
     signatures_began: Option<Hour>,

@@ -57,7 +57,7 @@ pub struct Backup {
     pub is_first_of_generation: bool,
     /// True if the cluster has recorded this backup, or a later one.
     pub recorded: bool,
-    /// True if every older copy on change (an unscheduled backup) that this backup replaces was deleted.
+    /// True if all older unscheduled backups (copies on change) that this backup replaces were deleted.
     pub replaced_copies: bool,
 }
 
@@ -66,8 +66,8 @@ impl Backup {
         self.later.is_some() || self.with_lost_changes.is_some()
     }
 
-    /// Returns the problem that the cluster should report to `doctor`. The field `later` does not count as a problem, because its cause
-    /// may be only the wrong clock of another backup program.
+    /// Returns the problem that the cluster should report to `doctor`. The field `later` does not count as a problem, because a wrong
+    /// clock in another backup program is enough to set that field.
     pub fn problem(&self) -> v1::BackupProblem {
         if self.with_lost_changes.is_some() {
             v1::BackupProblem::LostChanges
@@ -201,8 +201,8 @@ pub async fn store_verify_and_prune(
             .with_hint("use --to to give each cluster its own folder"));
     }
 
-    // Compare the last stored backup with the snapshot before the upload. Only the last backup is ever compared, and after the upload the
-    // new backup is the last one.
+    // Check the last stored backup for lost changes now, before the upload. Only the last backup is ever checked, so after the upload
+    // this backup would never be checked.
     if let Some(old) = unproven
         && old.has_lost_changes(destination, &name, &spool).await?
     {

@@ -132,8 +132,8 @@ impl Bucket {
             listed => return listed.map(|listed| listed.objects),
         }
 
-        // One name with a control character makes the whole listing fail. So list only the names that start with "20", as the year in a
-        // backup's name does. This is only a fallback, because an access policy may allow no prefix other than the folder.
+        // One name with a control character makes the whole listing fail. So list only the names that start with "20": a backup's name
+        // starts with the year. This is only a fallback, because an access policy may forbid listing any prefix but the folder itself.
         let prefix = self.folder.clone().join("20");
         let mut objects = Vec::new();
         let mut page_token = None;

@@ -55,19 +55,19 @@ impl UnprovenBackup {
         if self.is_ahead {
             return Ok(true);
         }
-        // The two cannot be compared if the new snapshot comes from a node that is behind, or was taken after a recovery.
+        // The backup cannot be compared with the new snapshot if the snapshot comes from a lagging node, or was taken after a recovery.
         if new.generation != self.name.generation || new.revision < self.name.revision {
             return Ok(false);
         }
 
         let versions =
             RecordVersions::read(spool).map_err(|error| BackupFailure::new("the snapshot on this host", error))?;
-        // If the backup cannot be fetched now, assume that it has lost changes if it is unrecorded. It may be the only copy of a key.
+        // If the backup cannot be fetched now, treat an unrecorded backup as holding lost changes: it may have the only copy of a key.
         Ok(self.differs_from_history(destination, &versions).await.unwrap_or(self.is_unrecorded))
     }
 
     /// Returns true if this backup is not an earlier state of the new snapshot. Without a rollback, a record's version only rises. So if
-    /// a record in the new snapshot is older than this backup, this backup must contain the record too.
+    /// a record in the new snapshot was last changed before this backup's revision, this backup must contain the same record.
     async fn differs_from_history(
         &self,
         destination: &Destination,
@@ -100,8 +100,8 @@ impl UnprovenBackup {
             }
         }
 
-        // Destroyed material leaves a tombstone, so material that is missing without one was lost. But tombstones expire. If they may
-        // have expired, missing material counts as lost only if this backup is also unrecorded.
+        // Destroying key material leaves a tombstone, so material that is missing and has no tombstone was lost. But tombstones expire.
+        // If some may have expired, missing material counts as lost only if the cluster has not recorded this backup.
         let has_all_tombstones = new.txn_count.saturating_sub(txn_count) < OUTCOME_RETENTION_TXNS;
         let has_lost_material = misses_material && (has_all_tombstones || self.is_unrecorded);
         Ok((unmatched > 0 || has_lost_material) && reader.finish_and_verify().is_ok())

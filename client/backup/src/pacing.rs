@@ -8,8 +8,8 @@ pub const HOUR: Duration = Duration::from_secs(3_600);
 const TIME_PARTS: u32 = 10;
 /// Copies may run for this long without a pause, so that a key rotation right after a key creation does not time out.
 const BURST: Duration = Duration::from_secs(2);
-/// The most that one copy can add to the time bucket. Without this cap, a stalled upload would pause further copies for nine times its
-/// duration. The cap has a cost: if every copy takes over 30 seconds, copies use more than a tenth of the running time.
+/// The most that one copy can add to the leaky bucket for time. Without this cap, a stalled upload would pause further copies for nine
+/// times as long as it took. The cap has a cost: if every copy takes over 30 seconds, copies use more than a tenth of the running time.
 const CHARGE_MAX: Duration = Duration::from_secs(300);
 /// The default limit on the bytes copied per hour, for destinations where deleting a copy frees no space.
 const KEPT_BYTES_PER_HOUR: u64 = 1 << 30;

@@ -44,7 +44,7 @@ impl Retention {
     ) -> Vec<&'a BackupName> {
         let checked: BTreeSet<&BackupName> =
             all.iter().filter(|name| *name < new_backup && !name.on_change && !unchecked.contains(name)).collect();
-        let seventh = checked.into_iter().nth_back(NEWEST_KEPT - 2); // the new backup is the first
+        let seventh = checked.into_iter().nth_back(NEWEST_KEPT - 2); // the new backup counts as one of the seven
         let mut expired = self.not_kept_by_rules(new_backup, all, unchecked);
         expired.retain(|name| {
             seventh.is_some_and(|seventh| *name < seventh)

@@ -19,8 +19,8 @@ use claviger_core::name::Lineage;
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
-/// Polls at this rate tell the nodes that a backup program is running and will copy a new key. Under the rule `rotate_after_backup`,
-/// nodes accept KMIP keys only while they are polled at this rate.
+/// Polls at this rate tell the nodes that a backup program is running and will back up any new key. Under the rule
+/// `rotate_after_backup`, nodes accept KMIP keys only while a backup program polls at this rate.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// The polling interval while this program cannot make copies.
 const SLOW_POLL_EVERY: Duration = Duration::from_secs(3);
@@ -38,7 +38,7 @@ struct VerifiedBackup {
 }
 
 impl VerifiedBackup {
-    /// Returns true if the cluster was rolled back to a state before this backup. It may then reuse the same revisions for other keys.
+    /// Returns true if the cluster was rolled back to a state before this backup. The cluster may then reuse revisions for other keys.
     fn is_ahead_of(&self, status: &GetBackupStatusResponse) -> bool {
         self.name.revision > status.revision || (self.was_recorded && !is_recorded(&self.name, status))
     }

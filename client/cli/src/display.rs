@@ -28,7 +28,7 @@ pub fn format_timestamp(stamp: Option<&prost_types::Timestamp>) -> String {
     stamp.map(|stamp| to_unix_ms(Some(stamp)).to_string()).unwrap_or_default()
 }
 
-/// As [`format_timestamp`], without milliseconds.
+/// Like [`format_timestamp`], but omits the milliseconds.
 pub fn format_timestamp_seconds(stamp: Option<&prost_types::Timestamp>) -> String {
     stamp.map(|stamp| format_time_to_the_second(to_unix_ms(Some(stamp)))).unwrap_or_default()
 }
@@ -200,7 +200,7 @@ pub fn algorithm_and_protection(key: &v1::Key) -> String {
     algorithm_label(key.algorithm) + if is_in_hsm(key) { " (HSM)" } else { "" }
 }
 
-/// Returns the primary version. It may not be the last version, because a signing key can have its next version prepared.
+/// Returns the primary version. This is not always the last version, because a signing key can have its next version prepared.
 pub fn primary_version(key: &v1::Key) -> Option<&v1::KeyVersion> {
     key.versions.iter().find(|version| version.number == key.primary_version)
 }

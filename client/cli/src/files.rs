@@ -191,7 +191,7 @@ pub fn read_file_up_to(path: &Path, bytes_max: usize) -> Result<Zeroizing<Vec<u8
 pub fn read_bounded(from: impl Read, bytes_max: usize) -> std::io::Result<Option<Zeroizing<Vec<u8>>>> {
     let mut buffer = vec![0; bytes_max + 1];
     let filled = fill_buffer(from, &mut buffer);
-    // Do not wrap the whole buffer in `Zeroizing`. It wipes byte by byte, which takes longer than most commands need in total.
+    // Do not wrap the whole buffer in `Zeroizing`. It wipes byte by byte, which would take longer than the rest of most commands.
     let buffer = SecretBytes::from_vec(buffer);
 
     let content = &buffer.expose()[..filled?];

@@ -79,7 +79,7 @@ pub struct RejoinedInput<'a> {
     pub bytes: Option<u64>,
 }
 
-/// Fails if standard output is redirected to the input file. The shell empties the target of `>` before it starts a program.
+/// Fails if standard output is redirected to the input file. With `>`, the shell has already emptied that file when this program starts.
 pub fn check_stdout_is_not_input(file: Option<&Path>) -> Result<(), Failure> {
     let Ok(output) = duplicate_stream(std::io::stdout()) else { return Ok(()) };
     if !is_input_file(file, FileId::of_file(&output)) {

@@ -69,7 +69,7 @@ pub fn list_values(rules: KeyRules) -> [(&'static str, Option<String>); 6] {
     ]
 }
 
-/// As [`list_values`], for the rules that the change sets or removes.
+/// Like [`list_values`], but lists only the rules that the change sets or removes.
 pub fn list_changed_values(change: &KeyRulesChange) -> Vec<(&'static str, Option<String>)> {
     let is_named = [
         change.rotation_period_max_ms.is_some(),

@@ -14,8 +14,8 @@ const KEY_SET_BYTES_MAX: usize = 64 << 10;
 /// A file may be larger than the key set that is sent, because white space and, if necessary, certificates are removed first.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// Reads the keys from the file or from `-`, and returns them as compact JSON. All other JSON members are dropped. A SPIFFE bundle has a
-/// counter that changes, and a call must be repeated with exactly the same content after its approval.
+/// Reads the keys from the file or from `-`, and returns them as compact JSON. All other JSON members are dropped, because they can change
+/// while the call waits for approval, as a SPIFFE bundle's counter does. An approved call must be repeated with exactly the same content.
 pub async fn read(file: &Path) -> Result<String, Failure> {
     if file.to_string_lossy().trim_start().starts_with('{') && !file.exists() {
         return Err(Failure::new("the keys must be in a file, not in an argument")

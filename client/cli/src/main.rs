@@ -144,7 +144,7 @@ fn run_command_and_print_result(cli: Cli) -> ExitCode {
     failure.print(settings.output)
 }
 
-/// Prints an error in the settings. For `doctor`, it also sends the notification, so that a scheduled run cannot fail unnoticed.
+/// Reports that the settings are invalid. For `doctor`, it also sends the notification, so that a scheduled run cannot fail unnoticed.
 fn report_bad_settings(cli: &Cli, failure: Failure) -> ExitCode {
     let format = cli.global.output.unwrap_or_default();
     let exit = failure.print(format);

@@ -8,12 +8,12 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// How long to wait until a node without a lease no longer answers from its local data. Such a node stops two seconds after it was last
+/// The time after which a node without a lease has stopped answering from its local data. The node stops two seconds after it was last
 /// up to date.
 const LOCAL_ANSWERS_LAPSE: Duration = Duration::from_millis(2_100);
 const FIRST_POLL_DELAY: Duration = Duration::from_millis(25);
 
-/// Waits about `LOCAL_ANSWERS_LAPSE` at most for all nodes to get the change that `client` made. Adds the JSON field
+/// Waits up to about `LOCAL_ANSWERS_LAPSE` for all nodes to get the change that `client` made. Adds the JSON field
 /// `unconfirmed_learners` to the report. The field is null if the nodes could not be checked.
 pub async fn await_all_nodes(client: &Client, mut report: CommandReport) -> CommandReport {
     let lapse = Instant::now() + LOCAL_ANSWERS_LAPSE;

@@ -48,7 +48,7 @@ impl Right {
         (self.is_administer() && is_use(other)) || (other.is_administer() && is_use(self))
     }
 
-    /// Returns the right that this right gives over keys. `administer` becomes `manage`, and all other rights stay the same.
+    /// Converts `administer` to `manage`, which is what `administer` allows on keys. Returns all other rights unchanged.
     pub fn as_use(&self) -> Right {
         match self {
             Right::Key(GrantUse::Administer, resource) => Right::Key(GrantUse::Manage, resource.clone()),

@@ -192,7 +192,7 @@ impl CliSettings {
         self.tenant_option.as_ref()
     }
 
-    /// The tenant of the option, the variable or the configuration file.
+    /// Returns the tenant that is set by `--tenant`, by `CLAVIGER_TENANT` or in the configuration file.
     pub fn configured_tenant(&self) -> Result<Option<Segment>, Failure> {
         let source = "the tenant in CLAVIGER_TENANT or in the configuration file";
         self.tenant.as_deref().map(|text| parse_tenant(source, text)).transpose()

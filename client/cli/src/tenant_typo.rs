@@ -40,7 +40,8 @@ fn non_default_tenant(name: &str) -> Option<&str> {
     name.split('/').nth(1).filter(|tenant| *tenant != "default")
 }
 
-/// True if the caller may read the whole cluster. Other callers get a denial for a mistyped tenant, and may not list the tenants.
+/// True if the caller may read the whole cluster. Other callers need no warning, because a node denies their call if they mistype the
+/// tenant. They are also not allowed to list the tenants.
 async fn may_name_any_tenant(client: &Client) -> bool {
     OwnRights::fetch(client).await.is_ok_and(|caller| caller.may_read_cluster())
 }

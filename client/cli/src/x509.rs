@@ -74,8 +74,8 @@ pub fn parse_certificate(der: &[u8]) -> Option<CertificateFacts> {
     })
 }
 
-/// Warns once per command if the user's certificate is about to expire. An expired or unreadable certificate is reported by the
-/// client instead.
+/// Warns once per command if the user's certificate is about to expire. Does not warn about an expired or unreadable certificate,
+/// because the client library reports those.
 pub fn warn_if_expiring(file: &Path) {
     static WARNED: Once = Once::new();
 

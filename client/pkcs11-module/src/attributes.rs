@@ -15,7 +15,7 @@ const DER_OCTET_STRING: u8 = 4;
 pub enum Object {
     PrivateKey(Arc<KeyVersion>),
     PublicKey(Arc<KeyVersion>),
-    /// A certificate has the label and ID of its key. A CA's certificate may have no key in the cluster.
+    /// A certificate has the label and ID of its key. The key is optional, because a CA's key need not be in the cluster.
     Certificate(Arc<Certificate>, Option<Arc<KeyVersion>>),
 }
 

@@ -158,8 +158,8 @@ impl Catalog {
         Ok(found.into_iter().map(|object| state.register(object)).collect())
     }
 
-    /// Logs why a version cannot sign, because the program itself would only report a missing public key. The tenant's other keys get no
-    /// warning, because the program does not use them.
+    /// Logs why a version cannot sign, because the program itself would only report a missing public key. Call this only for a key that a
+    /// search or the settings name, because the program does not use the tenant's other keys.
     fn warn_if_unusable(&self, version: &KeyVersion) {
         if !version.can_sign {
             let KeyVersion { label, name, .. } = version;

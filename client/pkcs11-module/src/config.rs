@@ -182,8 +182,8 @@ fn is_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-/// Describes a TOML error without quoting the faulty line, as `toml` would. The file may be a key or a token that was given as the
-/// settings file by mistake.
+/// Describes a TOML error. The `toml` crate's own message quotes the faulty line. This function omits that line, because the user may
+/// have given a key file or a token file as the settings file by mistake.
 fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
     let before = error.span().and_then(|span| text.get(..span.start));
     match before.filter(|_| !error.message().starts_with("missing field")) {

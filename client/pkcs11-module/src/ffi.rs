@@ -31,9 +31,9 @@ unsafe extern "C" {
     fn pthread_setcancelstate(state: c_int, old_state: *mut c_int) -> c_int;
 }
 
-// Keep aws-lc from finding the program's allocator functions, which it uses if they are defined. With `RTLD_DEEPBIND`, aws-lc would
-// otherwise pass memory that the C library allocated to the program's jemalloc. The functions are declared here as hidden weak symbols,
-// which the linker resolves to null.
+// aws-lc uses these allocator functions if the program defines them. With `RTLD_DEEPBIND`, aws-lc would then allocate memory with the C
+// library, but pass that memory to the program's jemalloc. To prevent this, declare the functions as hidden weak symbols, which the linker
+// resolves to null.
 std::arch::global_asm!(
     ".irp name, sdallocx, OPENSSL_memory_alloc, OPENSSL_memory_free, OPENSSL_memory_get_size, OPENSSL_memory_realloc",
     ".weak \\name",

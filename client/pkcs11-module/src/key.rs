@@ -96,7 +96,7 @@ impl KeyKind {
     }
 }
 
-/// One version of a key, as it was last listed. Key names are never reused, so its label always means the same public key.
+/// One version of a key, as it was last listed. Key names are never reused, so a label always refers to the same public key.
 pub struct KeyVersion {
     /// `tenants/{tenant}/keys/{key}`
     pub name: String,

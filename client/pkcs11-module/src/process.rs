@@ -57,7 +57,7 @@ pub fn initialize(environment: Environment) -> Result<()> {
 
     if process.module.get().is_none() {
         let connect = |settings: &Settings| Box::new(RemoteCluster::new(settings));
-        // A child does not read the file again: nginx clears the environment of its workers.
+        // A child inherits its parent's settings. It might not find the settings file, because nginx clears its workers' environment.
         let catalog = match lineage().filter_map(|ancestor| ancestor.module.get()).last() {
             Some(parent) => Some(parent.catalog.inherit(connect(&parent.catalog.settings))),
             None => load_settings(environment)?.map(|settings| Catalog::new(settings.clone(), connect(&settings))),

@@ -64,7 +64,7 @@ pub fn sync_file(file: &File) -> io::Result<()> {
     file.sync_all()
 }
 
-/// On this platform `sync_all` uses F_FULLFSYNC, which network shares do not support.
+/// On macOS, `sync_all` uses F_FULLFSYNC. Network shares do not support F_FULLFSYNC, so this function falls back to `fsync`.
 #[cfg(target_os = "macos")]
 pub fn sync_file(file: &File) -> io::Result<()> {
     use rustix::io::Errno;

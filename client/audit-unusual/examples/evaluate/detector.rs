@@ -12,8 +12,8 @@ pub enum Detector {
         decryptions: u64,
         refusals: u64,
     },
-    /// The limit is the mean plus three standard deviations of the same hour in the previous four weeks. The minimums come from the
-    /// given limits.
+    /// The limit is the mean plus three standard deviations of the same hour in the previous four weeks. It is never below the
+    /// minimum in the given `Limits`.
     Deviations(Limits),
 }
 
@@ -78,7 +78,7 @@ fn alarms_by_our_rules(limits: &Limits, caller: &SimulatedCaller) -> Alarms {
         let hour = finding.hour as usize;
 
         let (_, rule) = alarms.entry((series, hour / 24)).or_insert((hour, finding.rule));
-        // Attribute the alarm to the first-use rule, because that rule would have raised it however few calls were made.
+        // Attribute the alarm to the first-use rule, because that rule raises an alarm regardless of the number of calls.
         if finding.rule == Rule::FirstUse {
             *rule = Rule::FirstUse;
         }

@@ -48,8 +48,8 @@ fn score_detector(detector: Detector, seeds: RangeInclusive<u64>) -> Score {
     score
 }
 
-/// Returns the minutes from the start of an abuse to its alarm. An alarm does not count if the same day has an alarm without the abuse
-/// too.
+/// Returns the minutes from the start of an abuse to its alarm. An alarm does not count if the usage without the abuse also raises an
+/// alarm on that day.
 fn minutes_until_abuse_is_detected(detector: Detector, mut planted: PlantedAbuse<'_>) -> Option<usize> {
     let series = planted.series;
     let anyway = detector.first_alarm_of_each_day(planted.clean);

@@ -126,7 +126,7 @@ fn generate_caller(number: usize, prng: &mut UsagePrng) -> SimulatedCaller {
 pub enum Abuse {
     /// For two hours, the caller decrypts this many times as often as in its usual busiest hour.
     Bulk(u64),
-    /// For two weeks, every hour has extra decryptions: a tenth of the caller's usual busiest hour.
+    /// For two weeks, the caller makes extra decryptions in every hour: a tenth as many as in its usual busiest hour.
     Slow,
     /// 200 decryptions in an hour with a key that the caller never used.
     OtherKey,

@@ -80,8 +80,8 @@ impl OwnRights {
         !self.may_read_cluster() && !self.administered_tenants().is_empty()
     }
 
-    /// Returns the tenants to list, or None for the whole cluster. A caller who may read nothing also gets None. The node then denies the
-    /// call, and its error names the missing right.
+    /// Returns the tenants to list, or None for the whole cluster. It also returns None if the caller has no right to read any tenant. The
+    /// node then denies the call, and its error names the missing right.
     pub fn tenants_to_read(&self, settings: &CliSettings) -> Result<Option<BTreeSet<String>>, Failure> {
         self.choose_tenants(settings, self.may_read_cluster())
     }
@@ -194,8 +194,8 @@ pub async fn list_grantees_in_stored_order(
     Ok((all, client.revision()))
 }
 
-/// Adds to `role` the rights from `grants` that a role message cannot hold. The other rights are taken only from `role`, so they match
-/// its revision.
+/// Adds to `role` the rights from `grants` that a role message cannot hold. All other rights come only from `role`, so that they are
+/// consistent with the revision of `role`.
 fn join_role_and_grants(mut role: GranteeRights, grants: &GranteeRights) -> GranteeRights {
     role.rights.extend(filter_rights(&grants.rights, |right| !right.fits_in_role_message()));
     role
