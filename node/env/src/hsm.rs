@@ -16,8 +16,8 @@ pub const HSM_SECRET_BYTES_MAX: usize = 128;
 /// Contract, tested by [`crate::contract::check_hsm`]: a locked secret can be unlocked only with the same key and the
 /// same context, also after the HSM was disconnected.
 pub trait Hsm: Send + Sync + 'static {
-    /// Locks a secret of at most [`HSM_SECRET_BYTES_MAX`] bytes. The result may be the same for the same secret and
-    /// context.
+    /// Locks (encrypts) a secret of up to [`HSM_SECRET_BYTES_MAX`] bytes. Locking the same secret with the same context again may
+    /// give the same result.
     fn lock(&self, secret: SecretBytes, context: Vec<u8>) -> BoxFuture<'static, Result<Vec<u8>, HsmFailed>>;
 
     /// Unlocks the output of [`Hsm::lock`].
@@ -41,12 +41,12 @@ pub trait Hsm: Send + Sync + 'static {
 pub type HsmKeyFuture<T> = BoxFuture<'static, Result<T, HsmKeyFailed>>;
 
 /// Signing keys and HMAC keys in a token that the nodes share. A key is identified by its `CKA_ID`. An extractable key is refused
-/// unless our reference to that key explicitly allows extractable keys.
+/// unless the stored reference to that key explicitly allows extractable keys.
 pub trait HsmSigner: Send + Sync {
     /// Generates a key with `id` as its `CKA_ID`.
     fn generate(&self, key_type: HsmKeyType, id: MaterialId) -> HsmKeyFuture<HsmKey>;
 
-    /// Deletes what [`HsmSigner::generate`] made for `id`. Waits for a generation that is still running.
+    /// Deletes what [`HsmSigner::generate`] made for `id`. If the key is still being generated, waits for that to finish first.
     fn discard(&self, id: MaterialId) -> HsmKeyFuture<()>;
 
     /// Checks that the token holds exactly one key with this type and ID. Does not use the key.

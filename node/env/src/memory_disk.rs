@@ -42,7 +42,7 @@ impl DiskReader for MemoryPairs {
     }
 }
 
-/// Each batch write and each file sync takes a millisecond. The fields are public, so that a test can corrupt them.
+/// Each batch write and each file sync takes a millisecond. The stored data is in public fields, so that a test can corrupt it.
 #[derive(Default)]
 pub struct MemoryDisk {
     pub pairs: Mutex<MemoryPairs>,

@@ -136,7 +136,7 @@ pub enum DialFailure {
 }
 
 impl DialFailure {
-    /// Returns a description for operators, worded to follow the peer's name or number.
+    /// Returns a description for operators. The text is meant to be printed after the peer's name or number.
     pub fn describe(self) -> &'static str {
         match self {
             DialFailure::UnknownName => "its name does not resolve; check the address and DNS",

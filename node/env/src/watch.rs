@@ -76,7 +76,7 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// Replaces the value, even without receivers, and wakes all of them.
+    /// Replaces the value and wakes all receivers. The value is replaced even if there is no receiver.
     pub fn replace(&self, value: T) {
         self.0.modify_and_notify(|old| {
             *old = value;

@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How far the mutation `TimeGoesBack` sets cluster time back, in milliseconds. The value is odd, so that the next tick advances the
-/// time again.
+/// How far the mutation `TimeGoesBack` sets cluster time back, in milliseconds. The mutation affects only even cluster times. This
+/// value is odd, so the resulting time is odd, and the next tick advances it normally.
 const TIME_GOES_BACK_MS: u64 = 45_001;
 
 pub(crate) struct BackgroundTasks {

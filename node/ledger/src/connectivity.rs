@@ -1,13 +1,13 @@
 //! Finds out which members can call each other, and transfers leadership to a voter that is connected with more members.
 //!
-//! Raft keeps a leader as long as the leader can call a majority. But a member answers callers only if the member and the leader can
-//! call each other. So a leader behind a firewall rule, or without a route to one region, would block other nodes forever.
+//! Raft keeps a leader as long as the leader can call a majority. But a member can serve clients only if the member and the leader can
+//! call each other. So a leader behind a firewall rule, or without a route to one region, would stop some members from serving forever.
 //!
-//! The leader judges its own connections leniently, and each voter judges its own connections strictly. Nodes notice at different times
-//! that a member has stopped or returned. The stricter rule for voters keeps that delay from causing a leadership transfer.
+//! Nodes notice at different times that a member has stopped or returned. This difference must not cause a leadership transfer. So the
+//! leader counts each of its connections until that connection is lost, but a voter counts only its steady connections.
 //!
-//! A witness transfers leadership to an open voter that is connected with at least as many members. So a witness stays leader only
-//! while it is the only link between two regions.
+//! A witness transfers leadership to an open voter that is connected with at least as many members as the witness. So a witness stays
+//! leader only while it is the only link between two regions.
 
 use crate::first_contact::FirstContact;
 use crate::leader_sightings::LeaderSightings;
@@ -98,7 +98,7 @@ impl Connectivity {
         Connectivity { peers, raft, read_index, proposer, connections: Mutex::default(), sightings, first_contact }
     }
 
-    /// Returns false if this node is a voter that has restarted, and the other voters have not called it yet.
+    /// Returns false while this node, as a restarted voter, still waits for the first calls from the other voters.
     pub fn is_found_by_voters(&self) -> bool {
         self.first_contact.lock().is_complete()
     }
@@ -199,7 +199,7 @@ impl Connectivity {
         let running: BTreeSet<NodeId> =
             reports.keys().chain(reported).copied().filter(|node| voters.contains(node)).collect();
 
-        // Nodes of old releases refuse pings, and do not send pings.
+        // Nodes of old releases refuse pings and never send any. So count a refusal as a response, but await no ping from that node.
         let is_refused =
             self.connections.lock().values().any(|both| both.refused_at.is_some_and(|at| at >= round_start));
         let is_known = !running.is_empty() || is_refused || voters.is_empty();

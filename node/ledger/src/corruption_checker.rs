@@ -136,8 +136,8 @@ impl StateTally {
 
     /// Decides whether this node's state is correct. A state is unproven if no checkpoint has confirmed it since a snapshot was
     /// installed. Unproven states can confirm a proven state, but they never outvote another state. Unproven states confirm each other
-    /// only if all voters were asked (`all_answered`) and no voter disagrees. Without this exception, a cluster that has lost every
-    /// proven state could never write a checkpoint again.
+    /// only if the requests to all voters have ended (`all_answered`) and no voter disagrees. If they could never confirm each other, a
+    /// cluster that has lost every proven state could never write a checkpoint again.
     fn verdict(&self, all_answered: bool) -> StateVerdict {
         let has_majority = |state: &Checkpoint, count_unproven: bool| {
             let counted = self.responses.iter().filter(|response| count_unproven || response.proven);

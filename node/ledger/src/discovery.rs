@@ -202,10 +202,13 @@ impl Discovery {
         Ok(Some(found))
     }
 
-    /// Called when the other node's chain does not extend this node's chain. There are two causes. Custodians may have begun a later
-    /// generation without this node. In that case this node is retired, like all nodes except the survivor and the nodes that stayed
-    /// with it. Or custodians have begun the same generation twice, and an operator must choose a cluster. In that case this node
-    /// tells the other node before it halts.
+    /// Called when the other node's chain does not extend this node's chain. There are two possible causes.
+    ///
+    /// First, custodians may have begun a later generation without this node. This node is then retired, because a recovery keeps only
+    /// the survivor and the nodes that stayed with the survivor.
+    ///
+    /// Second, custodians may have begun the same generation twice, so an operator must choose a cluster. This node then reports the
+    /// split brain to the other node, and halts.
     async fn halt_if_chains_diverged(&self, address: &str, lineage: Lineage) -> Result<(), PeerCallFailed> {
         let Some(fatal) = self.fetch_divergence_reason(address, lineage).await? else { return Ok(()) };
 
@@ -566,8 +569,8 @@ pub(crate) fn divergence_reason(node: NodeId, own: &ConfigChain, theirs: &NewerC
     }
 
     let member = theirs.chain.member_list().and_then(|member_list| member_list.member(node));
-    // Every node except the survivor has been left behind. This includes a node that was listed to stay, but has followed other
-    // nodes since. If this node is the survivor, then a copy of this node has also continued the cluster.
+    // This node has been left behind unless it is the survivor. That holds even if it was listed to stay, because it has followed
+    // other nodes since the recovery. If this node is the survivor, then a copy of this node has also continued the cluster.
     let is_survivor = next_mandate.is_some_and(|signed| signed.mandate.survivor.node == node);
     let left = !is_survivor || member.is_none_or(|member| member.role == MemberRole::Retired);
     Some(if left { FatalError::Retired } else { FatalError::SplitBrain { generation: theirs.chain.generation() } })

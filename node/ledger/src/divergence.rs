@@ -41,8 +41,8 @@ impl ReplicaProgress {
 
 /// Returns true if `entry` and `committed` cannot be in the same log. This relies on leader ids never decreasing along a log.
 ///
-/// An entry that passes this check may still differ from an older committed entry. The check is sufficient anyway: before a leader can
-/// append an entry after `committed`, it must send the id of its own entry at that index, and that id is checked here.
+/// A result of false does not prove that `entry` matches an older committed entry at the same index. The check is sufficient anyway:
+/// before a leader can append after `committed`, it must send the id of its own entry at `committed.index`, and that id is checked here.
 pub(crate) fn contradicts(entry: &LogId, committed: &LogId) -> bool {
     match entry.index.cmp(&committed.index) {
         std::cmp::Ordering::Less => entry.leader_id > committed.leader_id,
@@ -179,8 +179,8 @@ impl DivergenceCheck {
         }
     }
 
-    /// Fails if the config chain proves a recovery that this node has not applied, and this node has applied more than the survivor had.
-    /// Returns false if this node is applying that recovery right now. The caller must then repeat the check.
+    /// Fails if this node has missed a recovery that the config chain proves, and has applied entries beyond the end of the survivor's
+    /// log. Returns false if this node is applying that recovery right now. The caller must then repeat the check.
     async fn check_generation(&self, witness: Option<NodeId>) -> Result<bool, FatalError> {
         let discovery = &self.discovery;
         if let Some(witness) = witness {

@@ -1,7 +1,8 @@
-//! Decides when the other voters can reach a voter again after it has restarted.
+//! Detects when the other voters can reach this voter again after its restart.
 //!
-//! The voter calls the others at once, and can then serve reads. But they may still dial its old address, as they do in Kubernetes
-//! until their DNS records expire. If the voter counted as healthy meanwhile, a rolling restart would stop the next voter too early.
+//! A restarted voter calls the other voters at once, and can then serve reads. But the other voters may still dial its old address. In
+//! Kubernetes, this lasts until their DNS records expire. If the restarted voter counted as healthy during that time, a rolling restart
+//! would stop the next voter too early.
 
 use crate::timers::FIRST_CONTACT_WAIT;
 use claviger_core::name::NodeId;
@@ -45,8 +46,8 @@ impl FirstContact {
         }
     }
 
-    /// `running` holds the other voters that are running, or None if no voter has responded. A link between two followers may be
-    /// broken permanently, so after `FIRST_CONTACT_WAIT` this node waits only for the leader's call.
+    /// Records a round of pings. `running` holds the other voters that are running, or None if no voter has responded. A link between
+    /// two followers may be broken permanently, so after `FIRST_CONTACT_WAIT` this node waits only for the leader's call.
     pub fn record_round(&mut self, running: Option<BTreeSet<NodeId>>, leader: Option<NodeId>, now: Instant) {
         let is_overdue = now - self.started_at > FIRST_CONTACT_WAIT;
         if self.is_complete() || (running.is_none() && !is_overdue) {

@@ -44,8 +44,8 @@ pub(crate) struct HandOver {
 }
 
 impl HandOver {
-    /// Returns a leader that has called this node, but that Raft does not report yet. Raft reports a new leader only after storing
-    /// its vote, so Raft keeps reporting the old leader for as long as the disk hangs.
+    /// Returns a leader that has called this node, but that Raft does not report yet. Raft reports a new leader only after this node has
+    /// stored the leader's vote. So while this node's disk hangs, Raft keeps reporting the old leader.
     pub fn unreported_leader(&self) -> Option<NodeId> {
         let reported = vote_to_ballot(&self.raft.server_metrics().borrow_watched().vote);
         self.installer.newest_leader().filter(|newest| *newest > reported).map(|newest| newest.node)

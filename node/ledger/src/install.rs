@@ -144,8 +144,8 @@ impl InstallerState {
     }
 
     /// Hands a snapshot to Raft, unless the log already contains the snapshot's last entry. Installing such a snapshot would move
-    /// Raft's progress behind entries that Raft has already counted as stored. No entry can be appended between this check and Raft
-    /// taking the snapshot.
+    /// Raft's progress backwards, past entries that Raft has already counted as stored. The `order` lock blocks appends from this check
+    /// until Raft has taken the snapshot.
     async fn submit_snapshot_unless_contained(
         &self,
         vote: Vote,

@@ -43,7 +43,7 @@ pub(crate) struct LeaderExitWatch {
 }
 
 impl LeaderExitWatch {
-    /// Returns true if Raft can have refused this pre-vote only because of the lease of a leader that has exited.
+    /// Returns true if the lease of a leader that has exited is the only possible reason why Raft refused this pre-vote.
     pub fn overrides_refusal(&self, request: &VoteRequest<Types>, refusal: &VoteResponse<Types>) -> bool {
         *self.exited.lock() == Some(refusal.vote)
             && request.vote.leader_id > refusal.vote.leader_id

@@ -122,8 +122,8 @@ impl Ledger {
         let deadline = runtime::now() + deadline;
         loop {
             let mut txn = self.0.background_tasks.effect_only_txn(Effect::Cancel(unknown.id));
-            // Use the original `txn_count`, so that the cancellation is refused as too old once the outcome may have been forgotten.
-            // Otherwise an applied transaction could be reported as cancelled.
+            // The outcomes of old transactions are forgotten. With the original `txn_count`, the cancellation is refused as too old
+            // in that case. Otherwise a transaction that was applied and then forgotten could be reported as cancelled.
             txn.txn_count = unknown.txn_count;
 
             match self.0.proposer.propose(txn, deadline.remaining()).await? {
@@ -170,8 +170,8 @@ impl Ledger {
         self.wait_for_read_index_or_stall(ReadScope::Everything, deadline, deadline).await
     }
 
-    /// Like [`Ledger::wait_for_read_index`], but fails early if no leader is confirmed within `stall`, or if this node then applies
-    /// nothing for `stall`. If the disk is slow, the early failure can take up to three times as long.
+    /// Like [`Ledger::wait_for_read_index`], but fails early in two cases: no leader is confirmed within `stall`, or this node applies
+    /// nothing for `stall` while it catches up. If the disk is slow, the second limit grows to up to three times `stall`.
     pub async fn wait_for_read_index_or_stall(
         &self,
         scope: ReadScope,
@@ -284,8 +284,8 @@ impl Ledger {
     }
 
     /// Returns the outcome of a transaction, as long as it is remembered. Returns `None` until this node's view includes the
-    /// transaction. Read index rounds rely on this delay, because a caller that knows the outcome may then read the result from any
-    /// node.
+    /// transaction. This delay is needed because a caller that knows the outcome may read the result from any node, and a read index
+    /// is guaranteed to cover the transaction only once a view includes it.
     pub fn txn_outcome(&self, id: &TxnId) -> Option<TxnOutcome> {
         let machine = self.0.shared_state.machine.lock();
         let outcome = machine.txn_outcome(id)?.clone();
@@ -399,7 +399,7 @@ impl Ledger {
         self.0.handler.connectivity.is_silent(node)
     }
 
-    /// Returns false if this node is a voter that has restarted, and the other voters have not called it yet.
+    /// Returns false while this node, as a restarted voter, still waits for the first calls from the other voters.
     pub fn is_found_by_voters(&self) -> bool {
         self.0.handler.connectivity.is_found_by_voters()
     }
@@ -475,8 +475,8 @@ impl Ledger {
         }
     }
 
-    /// Says why no read index was obtained. A node whose disk hangs keeps asking a leader that was already replaced. In that
-    /// case the cluster has a quorum, and this node is behind.
+    /// Says why no read index was obtained. If this node's disk hangs, the node may keep asking a leader that was already replaced. The
+    /// reason is then `Behind` instead of `NoQuorum`, because the cluster still has a quorum.
     fn reason_for_no_read_index(&self) -> LedgerUnavailable {
         match self.0.hand_over.unreported_leader() {
             Some(_) => LedgerUnavailable::Behind,

@@ -36,8 +36,8 @@ impl MembershipReconciler {
         loop {
             runtime::sleep(wait).await;
             wait = match self.reconcile_once().await {
-                // Take the next step almost at once after the voters have changed. If they have moved to another region, the leader
-                // must hand over quickly, because until then every write crosses the link between the regions twice.
+                // Take the next step almost at once after the voters have changed. If the new voters are in another region, the
+                // leader must hand over quickly, because until it does, every write crosses the link between the regions twice.
                 Ok(Some(MembershipStep::Vote(_))) => VOTER_CHANGE_PAUSE,
                 Ok(_) => RETRY_PAUSE,
                 Err(why) => {

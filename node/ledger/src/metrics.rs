@@ -60,7 +60,7 @@ pub struct LedgerMetrics {
     /// The newest term that this node knows.
     pub term: u64,
     pub last_log_index: u64,
-    /// Log index of the last purged entry. A node that lacks entries up to there needs a snapshot.
+    /// Log index of the last purged entry. A node that lacks any purged entry needs a snapshot.
     pub purged_index: u64,
     pub applied_index: u64,
     /// For each other member, the number of log entries that it is not known to have. Only the leader reports this.
@@ -76,7 +76,8 @@ pub struct LedgerMetrics {
     /// Number of snapshots that were received completely but were not valid, since the process started. Each case means that this
     /// node's disk or the sender's disk is faulty.
     pub snapshots_refused: u64,
-    /// How often another voter reported a different state than this node's for the same entry, since the process started. Each case is a fault.
+    /// Number of comparisons in which another voter's state differed from this node's state at the same entry, since the process
+    /// started. Each case is a fault.
     pub disputes: u64,
     /// True after an attempt to remove old keys from the disk has failed, until a later attempt succeeds.
     pub old_keys_removal_blocked: bool,

@@ -1,6 +1,6 @@
-//! Removes replaced keys from this node's disk. After the root key or the shares have changed, only the new key or shares open the
-//! newest records. But the log and the files of the storage engine still contain the old keyring, and key slots that the old shares
-//! open. They also still contain the material of destroyed key versions.
+//! Removes replaced keys from this node's disk. After the root key or the shares have changed, only the new key or shares can unlock the
+//! newest records. But the log and the storage engine's files still contain the old keyring, the key slots that the old shares can
+//! unlock, and the material of destroyed key versions.
 
 use crate::raft::Raft;
 use crate::raft::log::RaftLog;
@@ -23,7 +23,7 @@ const REMOVED_UP_TO_CONFIG_KEY: &[u8] = b"old-keys-removed";
 /// The value at this key (8 bytes) is the revision of the newest key destruction for which the key material has been removed.
 const REMOVED_UP_TO_DESTRUCTION_KEY: &[u8] = b"destroyed-keys-removed";
 
-/// Members compact their disks one after another. This many members start their compaction in each quiet period.
+/// Members start to compact their disks one after another. The interval between two members is `quiet_period` divided by this number.
 const TURNS_PER_QUIET_PERIOD: u32 = 4;
 
 /// Removes old keys after each new config, and after each destruction of a key version.
@@ -80,8 +80,8 @@ impl OldKeyRemover {
 
             let destruction = self.last_destruction_revision();
             self.purge_applied_log().await?;
-            // The purge may still be queued. Repeat a small part of it and wait: the disk writes in order, so the purge is done when
-            // this write is done.
+            // The purge may still be in the disk's queue. Delete log entry 0 again, and wait for that write. The disk writes in
+            // order, so the purge is complete when this write completes.
             let mut batch = Batch::default();
             batch.delete(Space::Log, 0_u64.to_be_bytes().to_vec());
             self.disk.write(batch).await?;

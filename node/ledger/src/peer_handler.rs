@@ -192,8 +192,8 @@ impl LedgerFrameHandler {
         };
         let Some(committed) = committed else { return Ok(()) };
 
-        // The metrics report the vote that is stored on disk. That vote can be older than the last committed entry, so compare with
-        // both.
+        // The metrics report the vote that is stored on disk, which can be older than the last committed entry. So compare the sender
+        // with both the stored vote and the leader of that entry.
         let is_current = vote.leader_id >= own_vote.leader_id.max(committed.leader_id);
         let mut named = entries.filter(|_| is_current).chain(leader_commit);
         if !named.any(|entry| contradicts(&entry, &committed)) || mutation!(GenerationsMatched) {
@@ -205,9 +205,11 @@ impl LedgerFrameHandler {
         Err(FrameRejection::OtherHistory)
     }
 
-    /// Checks a membership entry before it is appended. It may name only nodes of the member list. Its voters must match the current
-    /// or the previous epoch, unless a majority has already committed the entry. This node's member list may be outdated, so this
-    /// node first asks the sender for a newer list. Entries that are already in this node's log were checked before. A new leader
+    /// Checks a membership entry before it is appended. The entry must name only nodes of the member list. Its voters must match the
+    /// current or the previous epoch, unless a majority has already committed the entry. This node's member list may be outdated, so
+    /// this node first asks the sender for a newer list.
+    ///
+    /// The caller skips this check for entries that are already in this node's log. Those entries were checked before, and a new leader
     /// may send them again without knowing that they are committed.
     async fn sync_chain_and_check_membership(
         &self,
@@ -462,8 +464,8 @@ pub(crate) async fn propose_batch_to_local_raft(raft: &Raft, batch: Bytes, limit
     }
 }
 
-/// Converts Raft's result. Only a refusal before the append proves that the batch is in no log. If this node discarded the entry later,
-/// other nodes may still have it.
+/// Converts Raft's result. Only a refusal before the append proves that no node's log has the batch. If this node appended the entry and
+/// discarded it later, other nodes may still have the entry.
 fn to_write_outcome(result: Result<(), RaftError<Types, ClientWriteError<Types>>>) -> WriteOutcome {
     match result {
         Ok(()) => WriteOutcome::Applied,

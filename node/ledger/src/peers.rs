@@ -416,7 +416,7 @@ impl Peers {
 
     /// Stores a verified chain if it is newer than the previous one.
     pub fn set_chain_if_newer(&self, newer: NewerChain) {
-        // If this node has just forgotten a chain, do not learn it again: the other remaining nodes may not have forgotten it yet.
+        // If this node has just forgotten a chain, do not learn it again from remaining nodes that have not forgotten it yet.
         let has_just_forgotten = self.forgot_chain_at.read().is_some_and(|at| runtime::now() - at < LEADER_SILENCE);
         if has_just_forgotten {
             return;

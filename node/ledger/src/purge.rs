@@ -1,6 +1,6 @@
 //! Purges old log entries that a snapshot covers and that no follower needs. Entries are not kept for a follower that is far behind.
-//! openraft removes the entries after it has finished sending them. This module decides how much to keep, because openraft counts
-//! entries instead of bytes, and would wait forever for a follower that is away.
+//! If openraft is still sending purged entries, it finishes sending before it removes them. This module decides how much to keep, because
+//! openraft's own policy counts entries instead of bytes, and would wait forever for a follower that is away.
 
 use crate::raft::Raft;
 use crate::raft::log::RaftLog;
@@ -26,9 +26,9 @@ struct RaftStopped;
 struct LogNeed {
     /// The first log index that the node needs.
     index: u64,
-    /// Number of bytes already sent to bring the node up to `index`. The leader keeps up to this many bytes of log for the node.
-    /// Otherwise the log could be purged past the end of each snapshot during its transfer, even if the transfer is faster than the
-    /// log's growth.
+    /// Bytes of the snapshot that were already sent to bring the node up to `index`. The leader keeps up to this many bytes of log for
+    /// the node. Otherwise the entries that follow a snapshot could be purged during every transfer, even if the transfer is faster
+    /// than the log's growth.
     sent_bytes: u64,
 }
 

@@ -40,7 +40,7 @@ use tokio::sync::{Notify, oneshot};
 const ROUNDS_PER_RACE: usize = 64;
 /// Maximum number of times that a round yields so that other tasks can join it. Later requests go into the next round.
 const GATHERS_MAX: usize = 4;
-/// Before it starts, a round waits until it has this fraction (1/N) of the previous round's request count.
+/// Before it starts, a round briefly waits for as many requests as the previous round had, divided by this number.
 const BATCHING_DIVISOR: usize = 4;
 
 /// Which records must be up to date for a reader.
@@ -294,15 +294,15 @@ impl ReadIndex {
             });
         }
 
-        // The index from Raft may not be committed yet, so its entries can still be replaced. Therefore no audit head entries are
-        // skipped.
+        // The index from Raft might not be committed yet, so entries up to that index can still be replaced. Therefore readers must
+        // wait for all of them, including audit head entries.
         let (read, _) = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
         Some(CommittedEnd { index: read.index(), audit_head_entries: 0 })
     }
 
-    /// Returns the log index that a reader must have applied. This requires that this node leads, and that a majority (including
-    /// this node) has not voted for a newer leader since this call began. Returns `None` otherwise, or if this fast path cannot
-    /// tell.
+    /// Returns the log index that a reader must have applied. Returns `None` unless this node leads, and a majority (including this node)
+    /// confirms after this call began that it has not voted for a newer leader. Also returns `None` if this fast path cannot determine
+    /// the index.
     async fn read_index_confirmed_by_voters(&self) -> Option<u64> {
         if buggify!("followers are not asked one by one") {
             return None;
@@ -342,9 +342,9 @@ impl ReadIndex {
         !sets.is_empty()
     }
 
-    /// Returns the highest log index that any node can show to readers, unless there is a newer leader. Returns `None` until this
-    /// leader has announced a commit of its own term, because until then it may not know everything that earlier leaders have
-    /// committed.
+    /// Returns the highest log index that any node can show to readers, assuming that there is no newer leader. Returns `None` until this
+    /// leader has announced a commit of its own term. Before that commit, this leader does not necessarily know everything that earlier
+    /// leaders have committed.
     ///
     /// Other nodes show only commits that this leader has announced, and the leader records each commit before announcing it. A
     /// restart loses that record, but a restarted node can lead only in a new term.

@@ -308,17 +308,17 @@ fn find_blocker_for_lone_survivor(
         return Some(RecoveryBlocker::VoterReturned(*back));
     }
 
-    // If a member still hears from a leader that this node cannot reach, the cluster is alive and this node is cut off. A leader
-    // does not count if it answers or is this node, because such a leader has lost its majority.
+    // If a member still hears from a leader that this node cannot reach, the cluster is alive and this node is cut off. Ignore a leader
+    // that has answered this node, or that is this node. In both cases, that leader has lost its majority.
     let answers = |node: NodeId| reports.iter().any(|report| report.from.claimed_id == node);
     let leads_on = |leader: NodeId| leader != NodeId(0) && leader != node && !answers(leader);
     let led = reports.iter().filter(is_verified_member).find(|report| report.leader.is_some_and(leads_on));
     led.map(|led| RecoveryBlocker::LeaderAlive(led.from.claimed_id))
 }
 
-/// The checks for a recovery in which other members stay. Those members are expected to answer, so the number of answers says
-/// nothing. Instead, before custodians sign, every staying member must answer, and no other member may answer. No staying member may
-/// still have a leader, or know more than this node.
+/// The checks for a recovery in which other members stay. Those members are expected to answer, so a majority of answers does not block
+/// the recovery. Instead, before custodians sign, the recovery is blocked if a staying member does not answer, or if any other member
+/// answers. It is also blocked if a staying member still has a leader, or knows more than this node.
 fn find_blocker_with_staying_nodes(
     candidate: &RecoveryCandidate<'_>,
     reports: &[ClusterStateReport],
@@ -339,8 +339,8 @@ fn find_blocker_with_staying_nodes(
     // After custodians have signed, an unlisted node blocks the recovery only if it is a voter. Previous voters count too, because Raft
     // may still be switching from the previous voters to the current voters.
     let votes = |node: &NodeId| member_list.voters().contains(node) || member_list.previous_voters.contains(node);
-    // A witness may answer without being listed in `stay`. Listing it cannot be required, because a witness that has the longest log
-    // cannot stay.
+    // A witness that answers does not block the recovery, even if it is not in `stay`. It is not always possible to list the witness,
+    // because a witness that has the longest log cannot stay.
     let is_unlisted = |node: &NodeId| !stay.contains(node) && !member_list.is_witness(*node);
     let in_the_way = |node: &NodeId| is_unlisted(node) && (active_mandate.is_none() || votes(node));
     if let Some(unnamed) = reports.iter().map(|report| report.from.claimed_id).find(in_the_way) {
@@ -358,8 +358,8 @@ fn find_blocker_with_staying_nodes(
     }
 
     let end = active_mandate.map_or(candidate.end, survivor_log_end);
-    // If the survivor's log has an entry of a later term, the reporting leader was replaced. That leader may not know it: if it was
-    // transferring leadership at the time, it sends no more heartbeats, and without a new leader it never learns of the later term.
+    // A node that reports itself as leader was replaced if the survivor's log has an entry of a later term. That node can be unaware of
+    // the later term: a leader stops its heartbeats during a leadership transfer, and then learns of a later term only from a new leader.
     let is_replaced = |report: &ClusterStateReport| end.is_some_and(|end| end.term > report.log_end.term);
     let has_leader = |report: &&&ClusterStateReport| {
         // A node that has just started cannot know whether there is a leader. This blocks the recovery only before custodians have

@@ -77,14 +77,14 @@ impl fmt::Display for RollbackLoss {
     }
 }
 
-/// Returns the loss, if any, of a log that now ends at `held` and once reached `known`.
+/// Returns what the log has lost, if anything. The log now ends at `held`, and is known to have reached `known` earlier.
 pub(crate) fn find_log_loss(held: Option<WatermarkPosition>, known: Option<WatermarkPosition>) -> Option<RollbackLoss> {
     let known = known?;
     let whole = held.is_some_and(|held| held >= known && held.index >= known.index);
     (!whole).then_some(RollbackLoss::Log { held, known })
 }
 
-/// Returns the loss, if any, of a disk that now has the vote `held` and once had the vote `known`.
+/// Returns the loss of a vote, if there is one. The disk now has the vote `held`, and is known to have had the vote `known` earlier.
 pub(crate) fn find_vote_loss(held: Option<Ballot>, known: Option<Ballot>) -> Option<RollbackLoss> {
     known.filter(|known| held < Some(*known)).map(|known| RollbackLoss::Vote { held, known })
 }

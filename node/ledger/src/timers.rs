@@ -82,8 +82,8 @@ timers! {
     /// The next round may begin when a round has lasted this long. Otherwise a request on a distant node would wait for two round
     /// trips.
     NEXT_ROUND_AFTER = 20, exceeds ASK_OTHERS_AFTER;
-    /// Key operations do not wait for recent audit heads to be applied, but they do wait for heads that are older than this. The limit
-    /// stops a node whose disk hangs from serving, because that node cannot sync its audit log.
+    /// Key operations do not wait for recent audit heads to be applied, but they do wait for heads that are older than this. So a node
+    /// whose disk hangs stops serving. This is intended, because that node cannot sync its audit log.
     SKIPPED_HEAD_AGE_MAX = 5_000, exceeds 4 * SLOWEST_SYNC_MS;
 
     // Elections.
@@ -106,7 +106,7 @@ timers! {
 
     /// If no member has called the leader for this long, the leader counts all of its connections as lost.
     UNCALLED_AFTER = 900, exceeds CHECK_INTERVAL;
-    /// The longest gap between calls on a connection that counts as steady. It allows for one missed ping.
+    /// A connection counts as steady only if no gap between its calls is longer than this. The limit allows for one missed ping.
     STEADY_PAUSE_MAX = 1_250, exceeds 2 * CHECK_INTERVAL;
     /// A connection counts as lost after this long without a call. By that time, no voter still reports the connection as steady.
     LOST_AFTER = 2_500, exceeds STEADY_PAUSE_MAX + 2 * CHECK_INTERVAL;
@@ -134,7 +134,7 @@ timers! {
     USABLE_SYNC_TIME_MAX = 1_500, exceeds SLOWEST_SYNC_MS;
     /// If the leader's disk hangs, other voters must store an entry within this time to take over leadership.
     SUCCESSOR_STORES_WITHIN = 1_000, exceeds DEFAULT_HEARTBEAT_MS;
-    /// A disk hangs if a test write takes longer than this. The write may have waited for one earlier sync.
+    /// A disk counts as hanging if a test write takes longer than this. The limit allows the write to wait for one earlier sync.
     HANGS_AFTER = 2_000, exceeds 2 * SUCCESSOR_STORES_WITHIN - 1, exceeds SLOW_AFTER;
     /// Minimum interval between two attempts to transfer leadership because of a slow disk. The limit is needed because the successor
     /// may transfer leadership back for another reason.

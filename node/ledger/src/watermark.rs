@@ -40,7 +40,7 @@ impl LogProgress {
 pub(crate) enum WatermarkUrgency {
     /// The caller cannot continue unless the watermark is written.
     Now,
-    /// The write may fail, because a later watermark can replace this watermark.
+    /// The caller continues even if the watermark cannot be appended, because a later watermark can replace it.
     Soon,
 }
 

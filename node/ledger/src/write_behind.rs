@@ -64,7 +64,7 @@ impl WriteBehindDisk {
     }
 
     /// Makes `batch` readable now, and durable with the next write. If too many batches are in memory, returns the batch, and the
-    /// caller must write it. No write of the same keys may be in flight.
+    /// caller must write it. Do not call this while a write of the same keys is in flight.
     ///
     /// # Panics
     /// If the batch deletes a range.

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The ballast is large enough to flush the 16 MiB that one table keeps in memory, and to continue writing afterwards.
+/// The ballast frees enough space to flush the 16 MiB that one table keeps in memory, and to continue writing afterwards.
 const BALLAST_BYTES_MAX: u64 = 32 << 20;
 /// On a small disk, the ballast is limited to the disk's size divided by this number.
 const DISK_PARTS: u64 = 16;
@@ -19,7 +19,7 @@ const DISK_PARTS: u64 = 16;
 pub struct DiskSpace {
     pub total_bytes: u64,
     pub free_bytes: u64,
-    /// If the ballast is currently released, its size, which `free_bytes` then includes. 0 while the ballast is held.
+    /// The size of the ballast while it is released, or 0 while it is held. `free_bytes` includes these bytes.
     pub released_bytes: u64,
 }
 

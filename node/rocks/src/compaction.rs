@@ -18,7 +18,7 @@ const RESERVE_BYTES: u64 = 32 << 20;
 const DELETION_PAUSES: usize = 20;
 const DELETION_PAUSE: Duration = Duration::from_millis(100);
 
-/// The size of one space, in bytes.
+/// The size of one key space (column family), in bytes.
 struct SpaceSize {
     in_files: u64,
     in_memory: u64,
@@ -66,8 +66,8 @@ pub(crate) fn compact(tables: &Tables, free_bytes: u64) -> Result<(), Compaction
     wait_until_deleted(old_files)
 }
 
-/// Returns the free space that a compaction needs. The compaction first flushes all spaces, and then rewrites one space at a time.
-/// The old files of a space are deleted only after the rewrite, so the largest space must fit twice.
+/// Returns the free bytes that a compaction needs. The compaction first flushes all column families, and then rewrites them one at a
+/// time. The old files of a column family are deleted only after its rewrite, so the largest column family must fit on the disk twice.
 fn bytes_needed(spaces: &[SpaceSize]) -> u64 {
     let flushed: u64 = spaces.iter().map(|space| space.in_memory).sum();
     flushed + spaces.iter().map(SpaceSize::total).max().unwrap_or(0) + RESERVE_BYTES

@@ -116,8 +116,8 @@ impl Tables {
     /// Marks the database, so that releases that do not support feature level `level` refuse to open it.
     pub(crate) fn mark_feature_level(&self, level: u32) -> Result<(), DiskFailed> {
         let name = format!("{LEVEL_MARK}{level}");
-        // Skip a deleted database: it cannot be marked, and no release can open it. An error would stop the node, and the node's
-        // open files may hold the only copy of the keys.
+        // Skip a deleted database: it cannot be marked, and no release can open it. Do not return an error, because that would stop the
+        // node. The deleted files that the node still has open may hold the only copy of the keys.
         let is_deleted = self.tables_folder.metadata().is_ok_and(|folder| folder.nlink() == 0);
         if is_deleted || self.db.cf_handle(&name).is_some() {
             return Ok(());
@@ -173,8 +173,8 @@ fn database_options() -> Options {
     o.create_if_missing(true);
     o.create_missing_column_families(true);
 
-    // Accept a log that is cut off in the middle of its last write, and refuse all other damage. If a torn last write has its full
-    // length, `point_in_time_recovery_options` handles it.
+    // Accept a log that is cut off in the middle of its last write, and refuse all other damage. A last write can also be torn without
+    // being cut off. `point_in_time_recovery_options` handles that case.
     o.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     o.set_track_and_verify_wals_in_manifest(true);
     // Do not recycle log files. In a recycled log, old records after the end look like new records, so a torn last write could not be
@@ -231,7 +231,7 @@ fn to_open_error(folder: &LockedFolder, cause: &rocksdb::Error) -> OpenFailed {
         ErrorKind::Corruption | ErrorKind::InvalidArgument | ErrorKind::NotSupported => {
             OpenFailed::Damaged { folder: path, cause }
         }
-        // The folder exists, so a file of the database is missing.
+        // The folder exists, so "No such file" means that a file of the database is missing.
         ErrorKind::IOError if cause.contains("No such file") => OpenFailed::Damaged { folder: path, cause },
         _ => OpenFailed::System { path, operation: "cannot open the database in", cause },
     }

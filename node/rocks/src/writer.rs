@@ -17,8 +17,8 @@ pub(crate) trait BatchSink: Send + 'static {
     fn write(&mut self, group: &[Batch]) -> Result<(), DiskFailed>;
 }
 
-/// Queues batches for the writer's thread. The queue is unbounded, because queueing must not block. Callers await the returned future
-/// instead.
+/// Queues batches for the writer's thread. The queue is unbounded, because queueing must not block. To wait for a write, callers await
+/// the returned future.
 pub(crate) struct GroupCommitWriter {
     queue: Option<mpsc::Sender<QueuedBatch>>,
     thread: Option<thread::JoinHandle<()>>,

@@ -136,7 +136,7 @@ impl Ledger {
         })
     }
 
-    /// Waits for the rollback check, which also runs on a node that starts during an init.
+    /// Waits for the rollback check to pass. A node runs this check even if it starts during a cluster init.
     async fn wait_for_rollback_check(&self) -> Result<(), InitializeFailed> {
         let mut answered = self.0.rollback_check.passed.subscribe();
         match runtime::timeout(SLOW_DISKS_WAIT, answered.wait_for(|answered| answered.then_some(()))).await {
@@ -239,12 +239,12 @@ impl Ledger {
         self.0.peers.chain_if_newer_than_records().is_some()
     }
 
-    /// Forgets the verified configs from other nodes that are not in this node's records.
+    /// Forgets the verified configs that came from other nodes and are not in this node's records.
     pub fn forget_configs_beyond_records(&self) {
         self.0.peers.forget_newer_chain();
     }
 
-    /// Returns true if the verified config chain from other nodes shows a seal of all nodes that this node has not applied yet.
+    /// Returns true if the verified config chain from other nodes shows a cluster-wide seal that this node has not applied yet.
     pub fn is_behind_seal_epoch(&self) -> bool {
         let seal_epoch = |chain: &ConfigChain| chain.newest_config().map(|signed| signed.config.seal_epoch);
         let newer = self.0.peers.chain_if_newer_than_records();

@@ -354,9 +354,10 @@ async fn halt_when_raft_stops(
     halt.halt(FatalError::Raft(reason));
 }
 
-/// Returns openraft's election timeout range, in milliseconds. It is chosen so that a follower asks for votes after a silence within
-/// the configured range. openraft adds the leader's lease to the timeout, and the lease equals the longest timeout. The shortest
-/// timeout is close to the longest, because a pre-vote must arrive within the shortest timeout.
+/// Returns openraft's election timeout range, in milliseconds. This range is lower than the configured range, because an openraft
+/// follower waits for the leader's lease plus the timeout before it asks for votes. That sum must be within the configured range. The
+/// lease equals the longest timeout. The shortest timeout is close to the longest, because a pre-vote must arrive within the shortest
+/// timeout.
 fn election_timeout_range(timings: &LedgerTimings) -> Range<u64> {
     let least = timings.election_min_ms;
     let most = timings.election_max_ms;

@@ -47,8 +47,8 @@ pub(crate) struct StateVerification {
     pub agreed: Option<u64>,
     /// Log index of the last installed snapshot.
     pub installed: Option<u64>,
-    /// Log index at which the voters reported the same state as this node. It is not stored, so the voters are asked again after a
-    /// restart.
+    /// Log index at which the voters reported the same state as this node. This field is not stored on disk, so the voters are asked
+    /// again after a restart.
     pub confirmed: Option<u64>,
 }
 
@@ -344,7 +344,7 @@ impl EntryApplier<'_> {
     fn follows_signer_rules(&self, txn: &Txn) -> bool {
         let writes = !txn.puts.is_empty() || !txn.deletes.is_empty();
         let effect = match &txn.effect {
-            Effect::Init => return txn.has_precondition_for_every_write(), // all else was checked when it was admitted
+            Effect::Init => return txn.has_precondition_for_every_write(), // the other rules were checked when the init was admitted
             Effect::Records => self.machine.chain.accepts_txn(txn) && self.keeps_or_raises_feature_level(txn),
             Effect::Reseal => txn.deletes.is_empty() && txn.puts.iter().all(|put| self.has_sealed_record(&put.key)),
             Effect::Cancel(id) => !writes && *id != txn.id,

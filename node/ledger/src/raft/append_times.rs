@@ -31,7 +31,7 @@ impl AppendTimes {
     /// Removes the entries from `index` on.
     pub fn truncate_from(&mut self, index: u64) {
         let from = self.0.partition_point(|(last, _)| *last < index);
-        // Keep the first time at or after `index`, because it may also cover entries that stay in the log.
+        // Keep the first append that ends at or after `index`, because it may also include entries that stay in the log.
         self.0.truncate(from + 1);
         if let Some((last, _)) = self.0.get_mut(from) {
             *last = index.saturating_sub(1);

@@ -13,8 +13,8 @@ use claviger_core::mutation;
 use claviger_env::runtime::{self, Instant};
 use std::time::Duration;
 
-/// After a vote, a node pauses for this multiple of the time that it took to store the vote. Another node may need up to four syncs to
-/// vote: it makes two syncs, and each may wait for an earlier sync. This node's vote may have taken only one sync.
+/// After a vote, a node pauses for this multiple of the time that it took to store the vote. The factor is this high because this node
+/// may have needed only one sync, while another node may need four: it makes two syncs to vote, and each may wait for an earlier sync.
 const PAUSE_PER_STORE_TIME: u32 = 5;
 
 #[derive(Default)]
@@ -26,7 +26,7 @@ pub(crate) struct ElectionBackoff {
     /// The number of consecutive terms before `term` that had no committed entry.
     failures: u32,
     pause_end: Option<Instant>,
-    /// The candidate in the last stored vote, or `None` if that candidate has won. This node may not have voted for the candidate,
+    /// The candidate in the last stored vote, or `None` if that candidate has won. This node did not necessarily vote for the candidate,
     /// because a node also stores a vote that it has only seen in a reply.
     candidate: Option<LeaderId>,
     /// The newest candidate that this node has refused.

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-/// An amount of log, in entries and in bytes. As a limit, it is exceeded if either number is exceeded.
+/// An amount of log, in entries and in bytes. When this type is used as a limit, a log must stay within both numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogExtent {
     pub entries: u64,

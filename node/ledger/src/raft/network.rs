@@ -193,7 +193,7 @@ impl RaftClient {
     }
 
     /// True if the peer lacks entries that it has acknowledged to this leader. Raft must not see such a reply: Raft would either
-    /// stop, or never bring the peer up to date. The peer halts by itself when the rollback check tells it what its disk once held.
+    /// stop, or never bring the peer up to date. The peer halts by itself once the rollback check shows that its disk has lost entries.
     fn has_lost_acknowledged_entries(&self, vote: &Vote, missing: &LogId) -> bool {
         let acknowledged = self.memory.facts_about(self.target).acknowledged;
         let held = acknowledged.filter(|(to, _)| *to == vote_to_ballot(vote)).map(|(_, held)| held.index);

@@ -1,8 +1,8 @@
 //! Stops a leader from sending appends for a while if no majority answers it. Otherwise the followers that still hear this leader would
 //! never vote for another node.
 //!
-//! openraft's `quorum_loss_probe_interval` does the same, but as soon as the lease ends. With that setting, a leader loses leadership
-//! if it is busy for 150 ms, or if its voters need that long to store their votes.
+//! openraft's `quorum_loss_probe_interval` has the same purpose, but it stops the appends as soon as the lease ends. With that setting, a
+//! leader would lose leadership if it were busy for 150 ms, or if its voters needed that long to store their votes.
 
 use super::log::RaftLog;
 use super::{Raft, Vote, quorum_answer_age};

@@ -1,4 +1,4 @@
-//! Reads the end of the log that the state machine has not applied.
+//! Reads the log entries that the state machine has not applied yet.
 
 use super::StoredMembership;
 use super::log::RaftLog;

@@ -24,7 +24,7 @@ pub(crate) struct NodeStart {
 pub(crate) struct DiskFacts {
     /// The node's most recent start, which is the start with the highest number.
     pub start: Option<NodeStart>,
-    /// The node's highest vote, whether it voted for that candidate or only followed it as leader.
+    /// The node's highest vote. The node has either voted for that candidate, or has only followed that candidate as its leader.
     pub vote: Option<Ballot>,
     /// The furthest committed log position that the node has stored.
     pub held: Option<WatermarkPosition>,

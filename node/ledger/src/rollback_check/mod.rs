@@ -2,9 +2,9 @@
 //! majority of voters, itself included, must have answered. If one of them knows something that the disk does not hold, the disk was rolled
 //! back, and the node halts. This needs no leader: each node answers from what it has seen and stored, even during its own check.
 //!
-//! Once a second, the leader tells the other nodes what it knows. These facts are not in Raft's log, because nothing can be written
-//! to the log while all nodes are sealed. So the check has two limits. The loss of the last second may go unnoticed if the node that
-//! knew about that second is gone. And a rollback of all disks together always goes unnoticed.
+//! Once a second, the leader tells the other nodes what it knows about the disks. These facts are not in Raft's log, because nothing can
+//! be written to the log while all nodes are sealed. So the check has two limits. A disk that loses only its last second of writes may
+//! pass, if the node that knew of those writes is gone. And a rollback of all disks together always goes unnoticed.
 
 mod disk_facts;
 mod facts_store;
