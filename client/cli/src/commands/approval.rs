@@ -78,8 +78,8 @@ Examples:
   claviger approval policy --approvals 2 --operation CreateJoinTicket --without CreateCredential
   claviger approval policy --none";
 
-/// Feature level 7 adds these operations to the approval policy. Scripts that were written earlier do not list them, so a policy
-/// change must not remove them by accident.
+/// Operations that stay in the approval policy even if a policy change omits them. Feature level 7 adds them to the policy, and older
+/// scripts do not list them, so such a script would otherwise remove them by accident.
 const KEPT_OPERATIONS: [Operation; 2] = [Operation::CreateCredential, Operation::SetIssuer];
 
 /// Longest description of a call in the list, in characters.
@@ -285,8 +285,8 @@ impl ParsedApprovalRequest {
         format!("\nThe call has all approvals. Tell {} to run the command again.", self.pending.requester)
     }
 
-    /// For an `AllowCertificate` call, returns a line that names the credential with the key hash in the request. The line is empty
-    /// if the caller may not list credentials.
+    /// For an `AllowCertificate` call, returns a line that says which credential the request's key hash belongs to. The line is empty if
+    /// the caller is not allowed to list credentials.
     async fn fetch_credential_line(&self, settings: &CliSettings) -> Result<String, Failure> {
         if self.pending.operation != Operation::AllowCertificate {
             return Ok(String::new());
@@ -441,8 +441,8 @@ fn verified_approvers(
         cluster.and_then(|cluster| cluster.custodians_with_digest(pending.custodians, &response.custodians));
     let holders = custodians.map_or_else(Vec::new, |all| all.holders);
 
-    // The requester's own signature counts only for `SetRole`. Nodes store such a signature only when custodians appoint an
-    // administrator.
+    // Accept the requester's own signature as an approval only for `SetRole`. Nodes store the requester's signature only when custodians
+    // appoint an administrator.
     let verify = if pending.operation == Operation::SetRole { Approval::is_signed_by } else { Approval::is_valid_for };
     let good = |one: &&v1::Approval| {
         let Ok(custodian) = one.custodian.parse() else { return false };

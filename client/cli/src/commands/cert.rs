@@ -301,7 +301,7 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
         files::create_private_dir(folder)?;
     }
     if let Some(key) = &made_key {
-        // Back up the old key, unless a caller is replacing its own key. Callers do that after their key has leaked.
+        // Back up the old key, unless a caller is replacing its own key. A caller typically does so because the old key has leaked.
         if is_same_node || replaced.as_ref().is_some_and(|old| old.uris != [identity.to_string()]) {
             back_up_key_and_certificate(&certificate_file, &key_file)?;
         }

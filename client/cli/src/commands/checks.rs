@@ -46,7 +46,7 @@ pub async fn run_checks(
     } else {
         Err("No node can answer.".to_owned())
     };
-    // Check the role first: a call without the role would leave a refusal in the audit log, which looks like an attack.
+    // Check the caller's role before each call. A refused call is recorded in the audit log, where it would look like an attack.
     let require = |is_allowed: fn(&OwnRights) -> bool| match &rights {
         Ok(rights) if is_allowed(rights) => Ok(rights),
         Ok(_) => Err(Failure::new("This needs the role administrator or auditor.")),

@@ -48,8 +48,8 @@ Examples:
 
 /// Maximum number of concurrent connections. Further connections wait.
 const CONNECTIONS_MAX: usize = 64;
-/// Limits for the request headers: their size in bytes, and the time to send them. The size must leave room for the cookies of other
-/// local programs, which the browser sends too.
+/// Limits for the request headers: their size in bytes, and the time to send them. The size limit is generous, because the browser also
+/// sends the cookies of other local programs.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const HTML: &str = "text/html; charset=utf-8";

@@ -256,8 +256,8 @@ fn explain_failed_creation(error: Error) -> Failure {
     }
 }
 
-/// Outputs the new secret. This function writes the secret itself instead of returning it in a report, because printing a report
-/// ignores a closed pipe, and the secret would be lost unnoticed.
+/// Outputs the new secret directly, instead of returning it in a report. The code that prints reports ignores a closed pipe, so the
+/// secret could be lost unnoticed.
 fn deliver_secret(
     new: &NewCredential,
     file: Option<ReservedTokenFile>,
@@ -312,8 +312,8 @@ async fn warn_if_jwts_may_be_refused(client: &Client, new: &v1::Credential) {
         warn("the cluster is below feature level 8, so this credential will never match a claim that is a list");
     }
 
-    // A new credential can already be denied. Its id is derived from the subject, so a deleted credential may have had the same id,
-    // and a denial outlives the credential.
+    // A new credential can already be denied. The id is derived from the subject, so an earlier, deleted credential may have had the same
+    // id. Deleting a credential does not remove its denial.
     if fetch_denied_certificates(client).await.is_ok_and(|(denied, _)| is_denied(new, &denied)) {
         let id = &new.id;
         warn(&format!(
@@ -366,8 +366,8 @@ pub async fn warn_if_unknown(client: &Client, id: &CredentialId) {
     }
 }
 
-/// Returns all credentials, or None on any error. If the caller may not list credentials, returns None without trying, because the
-/// call would leave a refusal in the audit log.
+/// Returns all credentials, or None on any error. If the caller is not allowed to list credentials, returns None without trying, because
+/// the call would leave a refusal in the audit log.
 pub async fn fetch_all_if_permitted(client: &Client) -> Option<Vec<v1::Credential>> {
     OwnRights::fetch(client).await.ok().filter(|caller| caller.has_grant_calls() && caller.may_read_cluster())?;
 

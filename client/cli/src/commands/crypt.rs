@@ -112,8 +112,8 @@ pub struct CryptArgs {
 
 impl CryptArgs {
     /// Protects existing files from being overwritten. Fails if standard output is redirected to the input file, because the shell
-    /// has already emptied that file. On a terminal, asks before replacing a file. Does not ask if that file is the input and
-    /// `in_place` is true.
+    /// has already emptied the input file. On a terminal, asks before replacing the output file. Does not ask if `in_place` is true
+    /// and the output file is the input file.
     pub fn check_output_overwrite(&self, in_place: bool) -> Result<(), Failure> {
         let Some(path) = self.output_path() else { return check_stdout_is_not_input(self.file.as_deref()) };
         if self.force || !path.is_file() || (in_place && is_input_file(self.file.as_deref(), FileId::of_path(path))) {

@@ -34,8 +34,8 @@ Examples:
 const CHECK_TIME_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of findings that are shown per check and severity. The JSON output has all findings.
 const FINDINGS_SHOWN_MAX: usize = 5;
-/// The maximum number of new problems that are shown. This limit is higher, because a new problem that is omitted now would not
-/// appear in the next notification either.
+/// The maximum number of new problems that are shown. It is higher than `FINDINGS_SHOWN_MAX`, because a problem counts as new only
+/// once: if it is omitted now, the next notification would not show it either.
 const NEW_FINDINGS_SHOWN_MAX: usize = 100;
 
 /// Which checks to make.

@@ -234,8 +234,8 @@ fn collect_unique_labels(pairs: Vec<(String, String)>) -> Result<BTreeMap<String
     Ok(map)
 }
 
-/// Returns true only if the cluster says that the key does not exist. Any other refusal returns false: the key may exist, because not
-/// every caller is allowed to look up keys.
+/// Returns true only if the cluster says that the key does not exist. Returns false for any other refusal, because the key may exist even
+/// though the caller is not allowed to look it up.
 pub async fn is_key_missing(client: &Client, name: &str) -> bool {
     matches!(client.get_key(name).await, Err(Error::Refused { reason, .. }) if reason == "not_found")
 }

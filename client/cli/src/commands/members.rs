@@ -403,7 +403,8 @@ fn find_pending_promotion(status: &v1::GetClusterStatusResponse, node: u64) -> O
     Some(PendingPromotion { replaced_voter: replaced.map(|one| one.node) })
 }
 
-/// Cancels the promotion of a node that is not a voter yet. The cluster accepts only one change of voters at a time.
+/// Cancels the promotion of a node that is not a voter yet. A pending promotion blocks other changes of the voters, because the cluster
+/// accepts only one such change at a time.
 async fn cancel_promotion(
     client: &Client,
     node: u64,

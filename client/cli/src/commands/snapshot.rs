@@ -148,7 +148,7 @@ async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandRe
 }
 
 /// Tells the cluster that the snapshot is stored, and returns text for the command's output. `Ok` says what this confirmation unblocks.
-/// `Err` says why the cluster did not receive it.
+/// `Err` says why the cluster has not recorded the confirmation.
 async fn confirm_saved_file(client: &Client, path: &Path, snapshot: &VerifiedSnapshotFile) -> Result<String, String> {
     if let Some(folder) = find_data_folder_above(path) {
         warn(&format!(
@@ -201,8 +201,8 @@ fn inspect(args: &SnapshotInspectArgs) -> Result<CommandReport, Failure> {
     Ok(snapshot_report(&args.file, &inspected))
 }
 
-/// Sends a snapshot file to a new node. Checks the file locally first, and so reads it twice. For a bad file, the local check gives the
-/// reason before the node refuses the file.
+/// Sends a snapshot file to a new node. Verifies the file locally first, even though this means reading it twice. If the file is bad, the
+/// user then learns the reason before the node refuses the file.
 async fn restore(args: &SnapshotRestoreArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let nodes = settings.new_client()?.each();
     let [(endpoint, node)] = &nodes[..] else {

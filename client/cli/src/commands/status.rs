@@ -68,8 +68,8 @@ impl GatheredStatus {
         }
     }
 
-    /// Builds the report and its exit code. A sealed node affects the exit code only if it was asked directly, and not if another node
-    /// reports it as sealed.
+    /// Builds the report and its exit code. A sealed node affects the exit code only if it was asked directly. A node that only its peers
+    /// report as sealed does not count.
     pub fn to_report_with_exit_code(&self) -> Result<CommandReport, Failure> {
         let is_open =
             |status: &v1::GetSealStatusResponse| status.state() == v1::SealState::Open || is_working_witness(status);
@@ -82,8 +82,8 @@ impl GatheredStatus {
         Ok(CommandReport { json: self.to_json(), text: self.to_text(), exit })
     }
 
-    /// As [`GatheredStatus::to_report_with_exit_code`], but the exit code is 0 only if every asked node serves, and no
-    /// other member is sealed.
+    /// Like [`GatheredStatus::to_report_with_exit_code`], but returns exit code 0 only if every asked node is serving and no other member
+    /// is sealed.
     fn to_report_requiring_all_serving(&self) -> Result<CommandReport, Failure> {
         let report = self.to_report_with_exit_code()?;
         let exit = match report.exit {

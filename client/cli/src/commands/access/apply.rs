@@ -66,8 +66,8 @@ pub async fn run_steps(
         };
 
         is_cluster_away |= matches!(&outcome, Outcome::Failed(failure) if failure.is_transient);
-        // Remember if a grant failed because the caller has no security key. A revocation needs no security key, so it would still
-        // succeed. A file that moves a right to another identity would then revoke the old right without granting the new one.
+        // If a grant failed because the caller has no security key, hold back all later revocations. They need no security key, so they
+        // would succeed. If the file moves a right to another identity, the old identity would lose it, but the new one would not get it.
         lacks_security_key |= matches!((&step.change, &outcome), (Change::Grant(_), Outcome::Failed(failure)) if needs_security_key(failure));
         if !matches!(outcome, Outcome::Done) {
             unfinished.push(step);

@@ -24,7 +24,7 @@ pub struct ClusterState {
     /// The grants of each tenant that the caller may read. Includes every such tenant that has keys, objects or grants.
     pub grants_by_tenant: BTreeMap<String, TenantGrants>,
     pub rules: KeyRules,
-    /// The credentials of JWT subjects. None if the caller is a tenant administrator, who may not list credentials.
+    /// The credentials of JWT subjects. None if the caller is a tenant administrator, who is not allowed to list credentials.
     pub subjects: Option<Vec<v1::Credential>>,
     pub issuers: Vec<v1::Issuer>,
 }
@@ -86,8 +86,8 @@ impl ClusterState {
     }
 }
 
-/// Fails if the caller may not read the wanted tenants. This is checked in advance, because a denied call would leave a refusal in
-/// the audit log.
+/// Fails if the caller is not allowed to read the wanted tenants. This is checked in advance, because a denied call would leave a
+/// refusal in the audit log.
 fn check_caller_may_read(caller: &OwnRights, wanted: Option<&BTreeSet<String>>) -> Result<(), Failure> {
     if !caller.has_grant_calls() {
         return Err(Failure::new("this command needs feature level 7, which the cluster has not reached")

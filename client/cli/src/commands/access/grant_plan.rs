@@ -17,8 +17,8 @@ enum Phase {
 }
 
 /// Identifies a group of rights that are sent in one call. `administer` gets its own call, because only a cluster administrator may
-/// change it. A right that is replaced by a new grant also gets its own call: revoking that right may have to wait for custodians,
-/// and the other revocations must not be delayed.
+/// change it. Rights that a new grant replaces are also revoked in a separate call. That call may have to wait for custodians to
+/// approve the new grant, and must not delay the other revocations.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Call<'a> {
     phase: Phase,

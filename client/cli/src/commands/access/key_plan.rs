@@ -47,7 +47,7 @@ pub fn plan_key(
 
     if let Some(key) = current {
         check_fixed_settings(key, entry)?;
-        // Check the rotation period even if it is unchanged. If the period breaks the key policy, the nodes would soon replace it.
+        // Check the rotation period even if it is unchanged. If the key policy forbids the period, the nodes would soon change the period.
         if let Some(period) = entry.rotate_every.filter(|_| is_rotated_by_rule(key)) {
             rules.check_rotation_period(period.ms).map_err(|rule| rule.to_string())?;
         }

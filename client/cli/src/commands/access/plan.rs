@@ -21,7 +21,7 @@ pub struct AccessPlan {
     pub steps: Vec<Step>,
     pub unlisted: Vec<Unlisted>,
     pub warnings: Vec<String>,
-    /// True if the caller may not list the cluster's subjects.
+    /// True if the caller is not allowed to list the cluster's subjects.
     pub has_unread_subjects: bool,
 }
 
@@ -187,7 +187,7 @@ impl AccessPlan {
     }
 
     /// Adds the subjects that exist in the cluster but are not listed in `file`. If no file lists a subject and its identity keeps a
-    /// right, the subject counts as a difference. `apply` never deletes a credential.
+    /// right, the subject is reported as a conflict. A person must resolve the conflict, because `apply` never deletes a credential.
     fn add_unlisted_subjects(&mut self, file: &AccessFile, all_files: &[AccessFile], state: &ClusterState) {
         let lists = |file: &AccessFile, credential: &v1::Credential| {
             file.subjects.iter().any(|entry| entry.value.subject == credential.subject)
@@ -230,7 +230,7 @@ impl AccessPlan {
         let subject = describe_subject(&request.subject.clone().unwrap_or_default());
         let mut description = format!("let the JWTs of ({subject}) act as {identity}");
 
-        // Name the other tenants in which the identity has rights: the reviewers of this file may not know about them.
+        // Name the other tenants in which the identity has rights: the reviewers of this file might not know about these rights.
         let others = state.grants_by_tenant.iter().filter(|(tenant, grants)| {
             **tenant != file.tenant && grants.keys().any(|grantee| resource_covers(grantee, identity))
         });

@@ -255,7 +255,7 @@ impl AddressReader {
 
         let mut feed = self.client.read_audit(request).await?;
         while let Some(batch) = feed.next().await? {
-            // Behind a load balancer, the node that sent this batch may not be the node that sent the status.
+            // Behind a load balancer, this batch and the status can come from different nodes.
             if batch.node != status.node {
                 let message = "another node answers at this address now; give the nodes' own addresses".into();
                 return Err(Error::Unavailable { why: Why::Other, message, tried: Vec::new() });
@@ -297,8 +297,8 @@ impl AddressReader {
         Ok(())
     }
 
-    /// Decides whether a failure is permanent or should be retried. Retrying keeps a problem on one node from stopping the records of
-    /// the other nodes. If the node refuses a certificate that worked before, the reader retries, because the certificate's renewal
+    /// Decides whether a failure is permanent or should be retried. Retries let the command keep following the other nodes while one
+    /// node has a problem. If the node refuses a certificate that worked before, the reader retries, because the certificate's renewal
     /// may just be late.
     fn classify(&self, failure: Failure) -> Report {
         // If a node denies a call that is already streaming, the error does not say why. Retry, because the next attempt gets the

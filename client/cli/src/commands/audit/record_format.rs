@@ -85,8 +85,8 @@ fn write_csv_cells(cells: &[impl AsRef<str>], out: &mut String) {
             out.push(',');
         }
 
-        // Comparing the smallest byte with `,` is much faster than `contains`, and shows for nearly every cell that it needs no
-        // quotes.
+        // Fast path: every character that needs quotes is `,` or a smaller byte, and few cells contain such a byte. Finding the
+        // smallest byte is much faster than `contains`.
         let needs_quotes = text.bytes().fold(u8::MAX, u8::min) <= b',' && text.contains([',', '"', '\n', '\r']);
         if needs_quotes {
             out.push('"');

@@ -11,8 +11,8 @@ use tokio::task::JoinHandle;
 /// Slightly more than the size of a typical record in CSV.
 const LINE_BYTES: usize = 320;
 
-/// The result of printing a batch, which is false if the output was closed, and the batch's records. The printing thread hands the
-/// records back, because it is slower to free them on that thread.
+/// The result of printing a batch, and the batch's records. The result is `Ok(false)` if the output was closed. The printing thread
+/// returns the records instead of freeing them, because freeing them on the printing thread is slower.
 type PrintedBatch = (Result<bool, Failure>, Vec<v1::AuditPage>);
 
 pub struct RecordPrinter {

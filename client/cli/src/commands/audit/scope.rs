@@ -8,8 +8,8 @@ use claviger_core::name::Segment;
 use claviger_core::policy::Operation;
 
 /// Returns the tenant whose records to read, or None for the whole log. For an auditor, only an explicit `--tenant` limits the
-/// records to one tenant. A tenant from the environment or the configuration file does not, because that setting is also the default
-/// tenant for short key names.
+/// records to one tenant. An auditor's tenant from the environment or the configuration file is ignored here, because it may have been
+/// set only as the default tenant for short key names.
 pub async fn tenant_to_read(client: &Client, settings: &CliSettings) -> Result<Option<Segment>, Failure> {
     if let Some(tenant) = settings.tenant_option() {
         return Ok(Some(tenant.clone()));

@@ -90,8 +90,8 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
         shown += 1;
     }
 
-    // Report only lost records of the last day, because `keep_days` never deletes records that recent. Only the first run checks
-    // where each log starts. Later runs detect lost records by gaps in the record numbers.
+    // Report lost records only if they are from the last day. Older records may have been deleted because of `keep_days`, which always
+    // keeps the last day. Only the first run checks where each log starts. Later runs detect lost records by gaps in the record numbers.
     let is_first_run = state.read_until().is_none();
     let lost: Vec<String> = search_gaps.describe_cut_logs(from.max(yesterday)).filter(|_| is_first_run).collect();
 

@@ -11,8 +11,8 @@ pub const RENEWED_DAYS_MAX: u64 = 825;
 pub const BACKUP_NAME: &str = "backup";
 /// The name of a region's backup service is this prefix followed by the name of the region.
 pub const REGIONAL_BACKUP_PREFIX: &str = "backup-in-";
-/// The number of days between the expiry dates of the servers' certificates. With five servers, the earliest certificate still lasts
-/// two years and one month. With three servers, it lasts two years plus the 60 days in which `doctor` warns about the expiry.
+/// The number of days between the expiry dates of the servers' certificates. With five servers, the certificate that expires first
+/// still lasts two years and one month. With three servers, it lasts two years plus `doctor`'s warning period of 60 days.
 const SERVER_GAP_DAYS: u64 = 16;
 const SERVER_GAPS: u64 = 4;
 

@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 const BACKUP_AGE_MS_MAX: u64 = 2 * DAY_MS;
 /// `claviger-backup run` backs up new key material within this time.
 const COPY_WAIT: Duration = Duration::from_secs(10);
-/// How long a backup program's report of an empty destination is shown. A program reports this only once, so the period is slightly
-/// longer than a day, to let a daily check see every report.
+/// How long to keep showing a backup program's report that its destination was empty. The program sends this report only once. The
+/// period is slightly longer than a day, so that a daily check sees every report.
 const PROBLEM_AGE_MS_MAX: u64 = DAY_MS + DAY_MS / 20;
 /// Short periods are searched first, so that a recent backup is found without reading a week of records.
 const SEARCH_PERIODS_MS: [u64; 3] = [PROBLEM_AGE_MS_MAX, BACKUP_AGE_MS_MAX, 7 * DAY_MS];
@@ -156,8 +156,8 @@ pub async fn check_backups(
     if !rotates_after_backup(&status) {
         let mut message =
             "Rotations do not wait for a backup, so a restore can lose data that was just re-encrypted.".to_owned();
-        // The all-clear text says when the last backup was made, but that text is not shown if there is any finding. This note is a
-        // finding, so copy the text into it.
+        // The all-clear text says when the last backup was made, but it is shown only if there are no findings. The note below counts as
+        // a finding and would hide the all-clear text, so copy that text into the note.
         if result.findings.is_empty() && result.unchecked.is_none() {
             message = format!("{} {message}", result.all_clear);
         }

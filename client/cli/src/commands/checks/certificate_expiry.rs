@@ -29,9 +29,9 @@ pub(super) fn judge_expiry(
     (left_ms < expiry::warning_period_ms(lifetime_ms, longest_warning_ms)).then_some(Warning)
 }
 
-/// Returns true if a caller's certificate is due for renewal. Nodes before 0.5.0 do not report certificate lifetimes, so with such a
-/// node the warning period is short. Most callers of these nodes have 90-day certificates, and the long warning period would report
-/// them as due after only 30 days.
+/// Returns true if a caller's certificate is due for renewal. Uses a short warning period if any node is older than 0.5.0, because those
+/// nodes do not report certificate lifetimes. Most of their callers have 90-day certificates, which the long warning period would report
+/// as due after only 30 days.
 pub(super) fn is_caller_due(status: &GatheredStatus, caller: &str, end: UnixMs, now: UnixMs) -> bool {
     let knows_lifetimes = status.seal_statuses().all(|seal| !seal.certificates.is_empty());
     let longest_ms = if knows_lifetimes { expiry::WARNING_MS_MAX } else { EXPIRES_SOON_MS };

@@ -1,4 +1,4 @@
-//! Warns before the cluster deletes key material. It warns when a caller tried to use the key, and shortly before the deadline.
+//! Warns before the cluster deletes key material: if a caller has tried to use the key, and shortly before the deletion.
 
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{CheckFinding, FindingSubject, describe_due_time};

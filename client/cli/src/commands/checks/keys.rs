@@ -56,8 +56,8 @@ pub async fn check_keys(
     }
     scan.findings.extend(scan.destructions.iter().map(|pending| pending.to_finding(&refusals, now)));
 
-    // Read the status after listing the keys, because a node counts an unreadable record only when a listing skips that record. The
-    // key listings alone do not reveal all unreadable records, because they omit any tenant that has no readable key.
+    // Get the number of unreadable records from the status. The key listings can miss some, because they omit any tenant that has no
+    // readable key. Read the status after listing the keys, because a node counts an unreadable record only when a listing skips it.
     if rights.may_read_cluster() {
         scan.findings.extend(client.cluster_status().await?.nodes.iter().filter_map(find_unreadable_records));
     }

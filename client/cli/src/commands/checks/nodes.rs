@@ -111,8 +111,8 @@ pub(super) fn describe_diverged_node(node: u64) -> CheckFinding {
     Critical.finding(message, on_host("sudo systemctl stop clavigerd", node))
 }
 
-/// Reports the nodes that lack HSM keys. This is critical unless at least one voter has all HSM keys: snapshots do not contain these
-/// keys, so they may be lost.
+/// Reports the nodes that lack HSM keys. The finding is critical if no voter is known to have all HSM keys. The missing keys may then be
+/// lost, because snapshots do not contain HSM keys.
 pub(super) fn find_missing_hsm_keys(members: &[NodeStatus]) -> impl Iterator<Item = CheckFinding> {
     let severity = Severity::critical_when(!members.iter().any(|node| node.votes && node.hsm_keys_missing == Some(0)));
     members.iter().filter_map(move |node| {

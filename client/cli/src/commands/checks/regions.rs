@@ -36,7 +36,7 @@ impl<'a> MemberReport<'a> {
     }
 }
 
-/// Runs the checks of locations and learners. `slots` is empty if the caller may not list the key slots.
+/// Runs the checks of locations and learners. `slots` is empty if the caller is not allowed to list the key slots.
 pub fn check_regions(
     client: &Client,
     status: &GatheredStatus,
@@ -117,7 +117,7 @@ fn find_unprepared_learners(members: &[MemberReport<'_>], rule_ms: u64, slots: &
 }
 
 /// Checks that a learner has enough disk space for its audit log while it is cut off from the voters. During that time, the learner
-/// cannot delete audit files, and the learners must also serve the voters' share of the calls.
+/// cannot delete audit files. Its log also grows faster, because the learners take over the calls that the voters normally serve.
 fn find_small_disk(members: &[MemberReport<'_>], learner: &MemberReport<'_>, rule_ms: u64) -> Option<CheckFinding> {
     let node = learner.status.node;
     let free = learner.seal?.disk_free_bytes?;

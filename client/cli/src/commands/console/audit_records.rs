@@ -13,8 +13,8 @@ use std::time::Duration;
 
 /// A page shows this many records, plus any others from the same millisecond as its oldest record.
 const PAGE_ROWS: usize = 200;
-/// The newest records are searched backwards in time windows. These are the width of the first window, and the factor by which each
-/// further window is wider.
+/// The search for the newest records goes backwards in time, one window at a time. The first window is `FIRST_WINDOW_MS` wide, and each
+/// further window is `WINDOW_GROWTH` times as wide as the previous one.
 const FIRST_WINDOW_MS: u64 = 1_000;
 const WINDOW_GROWTH: u64 = 16;
 /// If the period has no more than this many calls, it is faster to search the whole period at once than in several time windows.

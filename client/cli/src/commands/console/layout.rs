@@ -6,7 +6,7 @@ use crate::html::{self, Tone};
 use claviger_client::Client;
 use maud::{Markup, html};
 
-/// The Content Security Policy of the pages. It allows only our own script file to run, and nothing to be loaded from other origins.
+/// The Content Security Policy of the pages. It lets only our own script file run, and forbids loading anything from other origins.
 pub const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'";
 
 const PAGES: [(&str, &str); 6] = [

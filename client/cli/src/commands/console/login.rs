@@ -22,7 +22,7 @@ pub struct Login {
 pub enum LoginDecision<'a> {
     /// The name of the page that is asked for.
     Page(&'a str),
-    /// The one-time URL was used. Set this cookie, and redirect the browser to the home page.
+    /// The request has a valid one-time login URL. The response must set `cookie`, and redirect the browser to `home`.
     LoggedIn {
         cookie: String,
         home: String,

@@ -190,8 +190,8 @@ pub async fn offer_decrypted_share(
     }
 }
 
-/// Offers the share, and offers it again whenever the ceremony disappears. Stops as soon as a previously sealed node is open. If a
-/// node is sealed after that point, an operator has probably sealed it on purpose.
+/// Offers the share, and offers it again whenever the ceremony disappears. Stops as soon as a previously sealed node is open. It must not
+/// continue after that, because a node that becomes sealed later was probably sealed on purpose by an operator.
 async fn offer_until_open(
     client: &Client,
     offer: &PendingShareOffer<'_>,

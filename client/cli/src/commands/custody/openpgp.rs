@@ -102,7 +102,7 @@ pub fn decrypt_if_encrypted(
 }
 
 /// Runs gpg and returns its output. Returns None if gpg fails; gpg prints the reason itself. If `input` is None, gpg inherits this
-/// program's standard input. gpg needs that to find the terminal of the smartcard's holder.
+/// program's standard input, which gpg uses to find the terminal of the smartcard's holder.
 fn run_gpg(gpg_args: &[&str], input: Option<&str>, bytes_max: usize) -> Result<Option<Zeroizing<String>>, Failure> {
     let stdin = if input.is_some() { Stdio::piped() } else { Stdio::inherit() };
     let spawned = Command::new("gpg").args(gpg_args).stdin(stdin).stdout(Stdio::piped()).spawn();

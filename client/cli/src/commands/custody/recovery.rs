@@ -158,7 +158,7 @@ pub struct ConsentOptions {
     pub stays: bool,
 }
 
-/// Shows the mandate, signs it if the custodian agrees, and may stay to offer the share.
+/// Shows the mandate, and signs it if the custodian agrees. Can then keep running to offer the custodian's share.
 pub async fn consent_to_mandate(
     files: &CustodianFiles,
     options: &ConsentOptions,

@@ -215,8 +215,8 @@ async fn begin_resharing(
     Ok(CommandReport::new(json, format!("{}\n{how}", description.text)))
 }
 
-/// Asks for confirmation before the pending shares are discarded, because that is risky. The next set of new shares takes effect only
-/// if enough holders sign with their old shares. If the old shares are lost, the pending shares are the only ones that could still
+/// Asks for confirmation before the pending shares are discarded. Discarding is risky, because the shares that replace them take effect
+/// only if enough holders sign with their old shares. If the old shares are lost, the pending shares are the only ones that could still
 /// open the cluster.
 fn confirm_discard(pending: &v1::Resharing, prompt: impl FnOnce(&str) -> Option<bool>) -> Result<(), Failure> {
     let Some(lost) = progress::describe_discard_loss(pending) else { return Ok(()) };

@@ -195,8 +195,8 @@ impl ProvenClusterState {
         self.generation > saved.generation || (same() && !self.has_fewer_audit_records(saved))
     }
 
-    /// Returns true if some audit logs have become shorter and none has grown, which means that all disks were rolled back. Requiring
-    /// that no log has grown prevents a single node from locking the custodians out by lying about its own log.
+    /// Returns true if some audit logs have become shorter and none has grown, which means that all disks were rolled back. The second
+    /// condition is needed because a single node could otherwise lock the custodians out by lying about its own log.
     fn has_fewer_audit_records(&self, saved: &SavedClusterState) -> bool {
         let both = || {
             saved

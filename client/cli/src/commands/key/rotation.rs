@@ -38,7 +38,7 @@ Examples:
   claviger key public tokens --format jwks > jwks.json
   claviger key update tokens --rotate-every 30";
 
-/// How long verifiers commonly cache a JWK Set, at most, in milliseconds.
+/// The longest time for which verifiers commonly cache a JWK Set, in milliseconds.
 const KEY_SET_CACHED_MS: u64 = 3_600_000;
 
 /// How long to wait for a running backup program before warning that no backup contains a rotation.
@@ -94,7 +94,7 @@ pub async fn rotate(args: &KeyRotateArgs, settings: &CliSettings) -> Result<Comm
 }
 
 /// Describes each node whose HSM is missing keys. The rule `rotate_after_backup` cannot check the HSMs, so the CLI checks them. Returns
-/// an empty list if the caller may not read the cluster's status.
+/// an empty list if the caller is not allowed to read the cluster's status.
 async fn list_hsms_with_missing_keys(client: &Client) -> Vec<String> {
     let nodes = client.cluster_status().await.map(|status| status.nodes).unwrap_or_default();
     nodes.iter().filter_map(describe_missing_hsm_keys).collect()

@@ -1,4 +1,5 @@
-//! Reads an AES or HMAC key from a file. Any 32 bytes are a valid key, so text is accepted only if the user names its encoding.
+//! Reads an AES or HMAC key from a file. Any 32 bytes are a valid key, so a wrong guess about the encoding could go unnoticed. Text is
+//! therefore accepted only if the user names its encoding.
 
 use super::jwk::Jwk;
 use crate::failure::Failure;

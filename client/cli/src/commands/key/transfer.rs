@@ -181,8 +181,8 @@ fn import_report(answer: v1::ImportKeyResponse) -> Result<CommandReport, Failure
     Ok(report)
 }
 
-/// Fetches the public key of `wrapping_key`, and fails if it is not a wrapping key. With an ordinary RSA key, any user of that key could
-/// decrypt the wrapped key.
+/// Fetches the public key of `wrapping_key`, and fails if it is not a wrapping key. If an ordinary RSA key were used for wrapping, every
+/// user of that RSA key could decrypt the wrapped key material.
 pub(super) async fn fetch_wrapping_key(client: &Client, wrapping_key: &str) -> Result<WrapRecipient, Failure> {
     let unfit = || {
         Failure::new(format!("{wrapping_key} is not a wrapping key"))

@@ -22,8 +22,8 @@ pub async fn show_members(settings: &CliSettings) -> Result<CommandReport, Failu
     Ok(CommandReport::new(json, format!("member list epoch {}{moving}\n{members}", status.roster_epoch)))
 }
 
-/// The label for a voter without data. It asks about the mount, because a node cannot tell a wiped disk from an unmounted disk, and
-/// replacing the node cannot be undone.
+/// The label for a voter without data. A node cannot tell a wiped disk from an unmounted disk. So the label asks the operator to check the
+/// mount before replacing the node, which cannot be undone.
 pub const NO_DATA_LABEL: &str = "no data: is its disk mounted?";
 
 /// Returns the label for a node's seal state. A voter without data is missing its disk. A learner without data may still be waiting

@@ -240,7 +240,7 @@ pub(super) fn unchanged_note(demoted: &[u64]) -> String {
     format!("\nnothing was changed: the voters were already as requested{hint}")
 }
 
-/// True if a node may run a release that cannot change several voters at once.
+/// True if some node might be running an old release that cannot change several voters at once.
 fn may_run_old_release(status: &GetClusterStatusResponse) -> bool {
     status.feature_level < FEATURE_LEVEL
 }

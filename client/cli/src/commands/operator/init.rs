@@ -155,8 +155,8 @@ pub(super) async fn init_cluster_and_write_shares(
     ))
 }
 
-/// Initializes the cluster. If the response is lost, retries on each sealed node, because only the node that initialized the cluster
-/// can send the response again.
+/// Initializes the cluster. If the response is lost, only the node that initialized the cluster can send it again. That node is unknown,
+/// so this function retries on each sealed node.
 async fn initialize_with_retry(
     client: &Client,
     request: v1::InitializeRequest,
@@ -196,7 +196,8 @@ fn caller_not_administrator_error(caller: &str) -> Failure {
     ))
 }
 
-/// Builds the error for a failed initialization. It may have succeeded and only lost its response, so the error says how to check.
+/// Builds the error for a failed initialization call. The cluster may be initialized even so, if only the response was lost. So the error
+/// says how to check.
 fn init_failure(error: Error) -> Failure {
     if is_already_initialized(&error) {
         return Failure::from(error).with_next_step(

@@ -112,7 +112,7 @@ pub(super) async fn seal_one_node(settings: &CliSettings) -> Result<CommandRepor
     };
     let sealed = node.seal_node().await?.node;
 
-    // Check which other nodes are still open. If the address belongs to a load balancer, they may still serve calls behind it.
+    // Check which other nodes are still open. If the address belongs to a load balancer, those nodes may still serve calls through it.
     let status = node.cluster_status().await.ok();
     let mut text = format!("{} is sealed (reached at {endpoint})", name_node(sealed));
     let mut json = json!({ "sealed": endpoint.to_string(), "node": NonZeroU64::new(sealed), "open_nodes": null, "unreachable_nodes": null });

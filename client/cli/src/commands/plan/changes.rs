@@ -61,7 +61,7 @@ pub fn check_fits_directory(plan: &ClusterPlan, last: Option<&ClusterPlan>, out:
     check_certificates(plan, out)
 }
 
-/// Fails if a CA was changed by hand. This check runs before the CAs in this directory overwrite the files of hosts and callers.
+/// Fails if a CA was changed by hand. This check runs before this directory's CAs are copied over the files of hosts and callers.
 fn check_certificates(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
     let [callers, peers] = AuthorityFolders::both(out);
     if let Some(key) = [&callers, &peers].map(|ca| ca.signer().join("ca.key")).iter().find(|key| !key.exists()) {

@@ -130,7 +130,8 @@ fn render_caller_configs(plan: &ClusterPlan, caller: &PlannedCaller<'_>, folder:
 }
 
 impl PlannedFolder {
-    /// Skips a directory that may have been handed to its owner after an earlier run. Writing it again would give the owner a second key.
+    /// Returns the result for a skipped directory: one that an earlier run wrote, and that is now missing. It may have been handed to its
+    /// owner, so writing it again would give the owner a second key.
     fn moved_away(path: PathBuf, owner: String) -> PlannedFolder {
         PlannedFolder { path, owner, certificate: None, certificate_expiry: None, has_changed: false }
     }

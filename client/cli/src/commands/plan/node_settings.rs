@@ -114,8 +114,8 @@ fn list_addresses(plan: &ClusterPlan) -> impl Iterator<Item = &Located<SocketAdd
     kmip.chain(transit).chain(plan.tokens.addresses().map(|(_, address)| address))
 }
 
-/// Returns true if the nodes serve a protocol other than gRPC. gRPC does not count, because a gRPC caller can itself request local
-/// (possibly stale) answers.
+/// Returns true if the nodes serve a protocol other than gRPC. Only those protocols need `allow_stale_ms` in a node's configuration,
+/// because a gRPC caller can itself request local (possibly stale) answers.
 pub fn has_protocol_besides_grpc(plan: &ClusterPlan) -> bool {
     let TokensPlan { transit, aws, .. } = &plan.tokens;
     let has_transit_port = plan.transit.as_ref().is_some_and(|transit| transit.listen.is_some());

@@ -47,7 +47,8 @@ pub fn check_can_sign(out: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fails if a folder is missing: its owner has no certificate from the new CA, and would be locked out.
+/// Fails if the folder of a host or caller is missing. Its owner has no certificate from the new CA, so retiring the old CA would lock
+/// the owner out.
 pub fn check_no_folder_is_missing(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
     let mut names: Vec<String> = plan.nodes().map(|(number, _)| host_folder(number)).collect();
     names.extend(plan.callers().into_iter().map(|caller| caller.folder));

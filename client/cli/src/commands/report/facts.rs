@@ -111,7 +111,7 @@ impl ClusterFacts {
             });
         }
 
-        // Read the status after the lists, because a node counts an unreadable record only when it skips that record.
+        // Read the status after listing the keys and objects, because a node counts an unreadable record only when a listing skips it.
         let mut members = client.newest_cluster_status().await?.nodes;
         members.retain(|node| node.wanted() != v1::MemberRole::Retired);
 

@@ -41,7 +41,8 @@ fn list_commands<'a>(noun: &str, tenants: impl Iterator<Item = &'a TenantInvento
     ["claviger tenant list".to_owned()].into_iter().chain(tenants.take(COMMANDS_MAX).map(list)).collect()
 }
 
-/// Marks `lines` as missing if any record is unreadable. These lines make statements about all keys, so they must not be `shown`.
+/// Sets the status of `lines` to `Missing` if any record is unreadable. These lines make statements about all keys, which cannot be
+/// confirmed from an incomplete list.
 fn mark_incomplete_lines(lines: &mut [EvidenceLine], tenants: &[TenantInventory], members: &[v1::NodeStatus]) {
     let mut gaps = String::new();
     for tenant in tenants {

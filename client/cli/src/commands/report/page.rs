@@ -15,8 +15,8 @@ pub fn render_document(evidence: &EvidenceReport) -> String {
     html::document(&title, "default-src 'none'; style-src 'unsafe-inline'", &page)
 }
 
-/// Renders everything below the title. The function `show` renders the text of findings and details. The caller supplies it, because a
-/// printed report must show the exact values.
+/// Renders everything below the title. The function `show` renders the text of findings and details. It is a parameter because the
+/// console shortens values, but a printed report must show the exact values.
 pub fn render_body(evidence: &EvidenceReport, show: fn(&str) -> Markup) -> Markup {
     let count = |status: EvidenceStatus| {
         format!("{} {}", evidence.evidence_lines().filter(|line| line.status == status).count(), status.label())

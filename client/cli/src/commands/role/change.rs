@@ -221,7 +221,7 @@ struct RightsChange {
     choice: CallChoice,
     /// True if the wanted rights do not depend on the rights that were read, so a concurrent change does not matter.
     replaces_all: bool,
-    /// Whether to warn about tenant names that may be typos. False for a tenant administrator, who cannot have mistyped the name.
+    /// Whether to warn about tenant names that may be typos. False for a tenant administrator, who would be denied after such a typo.
     checks_tenant_names: bool,
 }
 
@@ -247,8 +247,8 @@ impl RightsChange {
         RightsChange::begin(client, caller, grantee, tenants, choice, grant_call).await
     }
 
-    /// Reads the grantee's current rights. If the caller may not read the rights in `tenants`, the error says that `grant_call` was
-    /// denied.
+    /// Reads the grantee's current rights. If the caller is not allowed to read the rights in `tenants`, the error says that `grant_call`
+    /// was denied.
     async fn begin(
         client: Client,
         caller: &OwnRights,

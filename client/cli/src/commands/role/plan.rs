@@ -6,7 +6,7 @@ use claviger_client::v1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RightsCall {
-    /// Sets the role. An empty set is sent as `DeleteRole` with a revision, which leaves the same rights in place as `SetRole` would.
+    /// Sets the role. An empty set is sent as `DeleteRole` with a revision. That call has the same effect as `SetRole` with no rights.
     SetRole(RightSet),
     /// Adds rights in one tenant. The string is the tenant's name.
     AddGrants(String, RightSet),
@@ -48,8 +48,8 @@ pub fn plan_calls(has: &RightSet, wanted: &RightSet, choice: CallChoice) -> Vec<
         CallChoice::PreferRole => changes_role || (changed.is_empty() && !role.is_empty()),
     };
 
-    // Keep a `DeleteRole` call in first place, because any earlier call would make its revision stale. It adds no rights, so no removal
-    // has to come before it.
+    // Keep a `DeleteRole` call first, because any earlier call would make its revision stale. This order is safe: `DeleteRole` adds no
+    // rights, so no conflicting right has to be removed before it.
     let front = usize::from(needs_role_call && role.is_empty());
     let role_call = RightsCall::SetRole(role);
     let then = if needs_role_call { role_call.apply_to(has) } else { has.clone() };

@@ -10,10 +10,11 @@ use claviger_core::crypto::jose;
 use serde_json::Value;
 use std::path::Path;
 
-/// The longest signature has 4,627 bytes. As space-separated hex in UTF-16, it is six times as long.
+/// The maximum size of a signature file. The longest signature has 4,627 bytes, and takes six times as many as space-separated hex in
+/// UTF-16.
 pub const FILE_BYTES_MAX: usize = 64 << 10;
 
-/// The location of the signature in the JSON output of Claviger and Google, of AWS, and of Vault.
+/// The places where the JSON output of Claviger, Google, AWS or Vault holds the signature.
 const JSON_POINTERS: [&str; 6] = ["/signature", "/mac", "/Signature", "/Mac", "/data/signature", "/data/hmac"];
 
 #[derive(Debug, PartialEq, Eq)]

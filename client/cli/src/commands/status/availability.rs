@@ -6,7 +6,7 @@ use crate::display::format_nodes;
 use claviger_client::v1::{self, MemberRole, SealState};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The reason code for a member whose state has diverged. Other nodes report it, because the member itself may not know.
+/// The reason code for a member whose state has diverged. Other nodes report it, because the member itself might be unaware of it.
 const DIVERGED: &str = "diverged";
 
 /// Returns why the node cannot answer, or None if it can. A node before 0.3.0 does not report this, and counts as serving while it is

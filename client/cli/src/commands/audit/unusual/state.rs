@@ -40,8 +40,8 @@ impl UnusualState {
         })
     }
 
-    /// Saves the state. `read_until` is the start time of this run, or None if this run did not read all logs. Old counts are
-    /// dropped, but enough are kept for the next run to look for findings that go back at least to `from`.
+    /// Saves the state. `read_until` is the start time of this run, or None if this run did not read all logs. Drops old counts, but
+    /// keeps all counts that the next run needs to compute the findings since `from`.
     pub fn write(&mut self, path: &Path, read_until: Option<UnixMs>, from: UnixMs) -> Result<(), Failure> {
         (self.format, self.read_until) = (FORMAT, read_until.map(|until| until.0).or(self.read_until));
         let day = to_hour(self.read_until().map_or(from, |until| until.min(from))) / 24;

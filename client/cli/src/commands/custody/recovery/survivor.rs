@@ -61,9 +61,9 @@ pub fn has_its_data(node: &NodeStatus) -> bool {
 /// Chooses the survivor. If a node is already asking for a mandate, chooses that node again, so that repeating the command keeps the
 /// signatures collected so far.
 fn choose(remaining: &[&NodeStatus], asking: Option<u64>) -> Option<(u64, Vec<u64>)> {
-    // Among nodes with equally long logs, prefer the leader. It remains the leader without a majority, and the nodes refuse a mandate
-    // that keeps the leader but makes another node the survivor. Also prefer a sealed node. The survivor restarts and is then sealed
-    // for a while, so choosing a node that is already sealed disrupts programs least.
+    // Among nodes with equally long logs, prefer the leader. A leader keeps its role even after it has lost its majority. The nodes refuse
+    // a mandate that keeps the leader as a member but makes another node the survivor. Also prefer a sealed node. The survivor restarts
+    // and is then sealed for a while, so choosing a node that is already sealed disrupts programs least.
     let rank = |node: &&&NodeStatus| {
         (
             Some(node.node) == asking,

@@ -123,8 +123,8 @@ impl<'a> KeyImporter<'a> {
     }
 }
 
-/// Returns the creation time for version `number`. If the old server shows none, uses the time of the next higher version in this
-/// cluster. Higher versions are imported first.
+/// Returns the creation time for version `number`. If the old server shows no time, uses the time of the next higher version in this
+/// cluster. This fallback works because higher versions are imported first.
 fn choose_creation_seconds(old: &OldKey, here: &v1::Key, number: u32) -> Option<u64> {
     let next_higher = || here.versions.iter().find(|version| version.number > number);
     old.creation_seconds(number).or_else(|| next_higher().map(creation_seconds))
@@ -146,8 +146,8 @@ fn classify_refusal(error: Error) -> Result<PendingApproval, KeyError> {
     })
 }
 
-/// Only makes settings stricter, so that a later run does not undo changes made in this cluster. Returns None if nothing needs to
-/// change.
+/// Builds the update that copies the old key's settings. It only makes settings stricter, so that a later run does not undo changes made
+/// in this cluster. Returns None if nothing needs to change.
 fn build_update(key: &v1::Key, old: &OldKey) -> Option<v1::UpdateKeyRequest> {
     let mut labels = key.labels.clone();
     let min_encryption = labels.get(MIN_ENCRYPTION_LABEL).and_then(|value| value.parse().ok()).unwrap_or(0);

@@ -156,8 +156,8 @@ pub fn describe_conflict(versions: &str, is_imported: bool) -> String {
 fn find_other_material(old: &OldKey, here: &v1::Key, matches: &MaterialMatches) -> Option<Drift> {
     let differs = |version: &&v1::KeyVersion| match matches.get(&version.number) {
         Some(is_same) => !is_same,
-        // An imported version differs only if it is newer on the old server. A later date in this cluster is normal: release 0.5.0 gave
-        // each imported version the date of the import.
+        // An imported version counts as different only if its creation date is later on the old server. A later date in this cluster is
+        // normal, because release 0.5.0 gave each imported version the date of the import.
         None if version.imported => {
             old.creation_seconds(version.number).is_some_and(|there| there > creation_seconds(version))
         }

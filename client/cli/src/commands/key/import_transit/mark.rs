@@ -8,8 +8,8 @@ use claviger_core::name::Segment;
 use serde_json::{Value, json};
 
 pub const WRAPPING_KEY: &str = "claviger-import";
-/// An import puts this label on its wrapping key if it also marks the tenant as shared. While that mark waits for approval, the tenant is
-/// still unmarked, like a tenant imported by release 0.5.0. Only this label tells the two cases apart.
+/// A label on an import's wrapping key. It records that the import also marks the tenant as shared. A tenant can be unmarked for two
+/// reasons: the mark still waits for approval, or release 0.5.0 imported the tenant. Only this label tells the two cases apart.
 pub const MARKS_TENANT_LABEL: &str = "marks-tenant";
 
 #[derive(Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub enum TenantMark {
     Suggested,
     /// The cluster's feature level is too low to mark a tenant.
     Unavailable,
-    /// The caller may not read the tenant.
+    /// The caller is not allowed to read the tenant.
     Unknown,
 }
 

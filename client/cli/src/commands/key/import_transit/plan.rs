@@ -75,8 +75,8 @@ pub struct KeyPlan {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Obstacle {
     pub reason: String,
-    /// True if the user must make the key exportable. That setting cannot be undone, so this is false if the key could not be imported
-    /// even as an exportable key.
+    /// True if the user must make the key exportable on the old server. False if the key could not be imported even then: making a key
+    /// exportable cannot be undone, so the user must not be asked to do it in vain.
     pub needs_exportable: bool,
     /// The algorithm that the key will have here once it is exportable. None if that is not known.
     pub algorithm: Option<Algorithm>,
