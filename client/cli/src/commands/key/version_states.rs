@@ -263,7 +263,7 @@ impl KeyEditor {
         .with_next_step(format!("to keep them, run {restore}")))
     }
 
-    /// Returns the commands that undo the destruction of the selected versions. A currently disabled version stays disabled after the undo.
+    /// Returns the commands that undo the destruction of the selected versions. Versions that are disabled now stay disabled.
     fn describe_undo(&self, selection: &str, ranges: Option<&VersionRanges>) -> String {
         if self.find_versions(VersionCall::Enable, ranges).is_empty() {
             return self.format_command("restore", &format!("{selection} --enable"));
