@@ -80,7 +80,8 @@ pub enum Family {
     Ed25519,
     Ecdsa(Curve),
     MlDsa(MlDsaSet),
-    /// The `usize` is the modulus length in bits. If callers may choose the hash and padding, the other two fields are the defaults.
+    /// The `usize` is the modulus length in bits. The other two fields give the padding scheme and the hash. For keys whose callers may
+    /// choose the padding and the hash, these two fields are only the defaults.
     Rsa(RsaScheme, usize, HashAlgorithm),
     MlKem768,
     MlKem1024,

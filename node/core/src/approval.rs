@@ -19,7 +19,8 @@ const DOMAIN: &[u8] = b"claviger/v1/approval\0";
 pub const APPROVAL_BYTES_MAX: usize = 64 << 10;
 
 /// Calls that need approval in a new cluster, unless its init request says otherwise. Adding a node or an HSM slot is listed
-/// because it gives out the root key. Allowing a denied certificate is listed because it undoes a deliberate decision.
+/// because the new node or HSM gets access to the root key. Allowing a denied certificate is listed because that call undoes a
+/// deliberate decision.
 const DEFAULT_OPERATIONS: [Operation; 3] =
     [Operation::CreateJoinTicket, Operation::AddSlot, Operation::AllowCertificate];
 

@@ -173,8 +173,9 @@ pub struct Credential {
     pub tenant: Option<Segment>,
     /// The JWTs that authenticate as this credential. None if the credential is an access key.
     pub subject: Option<Subject>,
-    /// True if a required claim also matches a member of a list, and its name may be a JSON pointer. False for credentials that were
-    /// created before feature level 8, because they must not accept more JWTs than custodians approved.
+    /// If true, the name of a required claim may be a JSON pointer, and a claim that is a list matches if it contains the required
+    /// value. False for credentials that were created before feature level 8, because they must not accept more JWTs than custodians
+    /// approved.
     pub has_nested_claims: bool,
     pub expires: Option<UnixMs>,
     pub created_by: Identity,
@@ -254,8 +255,8 @@ impl Canonical for CredentialRecord {
     }
 }
 
-/// The day on which a credential was last used, in days since 1970. It is stored separately from the credential, so that updating
-/// the day does not end open streams.
+/// The day on which a credential was last used, in days since 1970. The day has its own record, because a change to the
+/// credential's record would end the caller's open streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CredentialUse(pub u32);
 

@@ -24,7 +24,7 @@ impl<const N: usize> Fresh<N> {
         Fresh::drawn_by(|own| *own = bytes)
     }
 
-    /// As [`Fresh::from_entropy`], without a copy on the stack.
+    /// Like [`Fresh::from_entropy`], but `draw` writes the bytes directly to the heap, so that no copy is left on the stack.
     pub fn drawn_by(draw: impl FnOnce(&mut [u8; N])) -> Self {
         Fresh(Secret::filled_by(draw))
     }

@@ -22,8 +22,8 @@ use crate::txn::{SignedBatch, TxnBatch, TxnKey};
 /// Maximum number of keys of one kind (barrier terms, epochs, audit keys) in a keyring.
 pub const KEYS_MAX: usize = 1_024;
 
-/// Number of barrier terms that optional rotations must leave free, so that nodes and slots can still be removed while records are
-/// being resealed.
+/// Optional rotations must leave room for this many barrier terms. Removing a node or a slot adds a term, and such a removal must
+/// still be possible while records are being resealed.
 const TERMS_RESERVED: usize = 128;
 const FORMAT: u16 = 1;
 /// Length of the keyring record's unencrypted header: the format (u16) and the root key's number (u32).

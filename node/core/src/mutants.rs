@@ -244,7 +244,7 @@ mod chosen {
         CHOSEN.with_borrow_mut(|chosen| chosen.prng = None);
     }
 
-    /// Runs `req` with the planted bug turned off. Use this for library calls whose own results the bug must not affect.
+    /// Runs `req` with the planted bug turned off. Use this for code whose results the bug must not affect, such as the self-test.
     pub fn unplanted<T>(req: impl FnOnce() -> T) -> T {
         let mutant = CHOSEN.with_borrow_mut(|chosen| chosen.mutant.take());
         let answer = req();

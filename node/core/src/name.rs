@@ -294,8 +294,8 @@ bytes_name!(/** An Ed25519 signature (RFC 8032 §5.1.6). */ Signature, 64);
 bytes_name!(/** A SHA-256 digest. */ Digest, 32);
 
 /// The prefix that marks a disk ID as belonging to a witness. The mark is permanent, because the disk ID is in the signed member
-/// list and never changes. With the mark in the ID, programs of release 0.5.0 can still read the list, which custodians and backups
-/// depend on.
+/// list and never changes. Putting the mark in the ID leaves the list's format unchanged, so programs of release 0.5.0 can still
+/// read the list. Custodians and backups depend on that compatibility.
 const WITNESS_MARK: &[u8; 8] = b"witness\0";
 
 impl DiskId {

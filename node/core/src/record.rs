@@ -246,9 +246,9 @@ impl Canonical for Collection {
 /// The number of the transaction that wrote a record; 0 if there is neither record nor tombstone.
 pub type Version = u64;
 
-/// Returns the base revision of a generation. All revisions of the generation are higher than the base. All revisions of earlier
-/// generations are below them, including revisions that were lost when this generation began. So a client that has seen a lost
-/// revision never has to wait for the cluster to reach it.
+/// Returns the base revision of a generation. All revisions of the generation are higher than the base. They are also higher than all
+/// revisions of earlier generations, including revisions that were lost when this generation began. So a client that has seen a
+/// lost revision never has to wait for the cluster to reach that revision.
 pub fn generation_base_revision(generation: u64) -> Version {
     generation.saturating_sub(1).min(GENERATIONS_APART) * REVISIONS_PER_GENERATION
 }

@@ -1,5 +1,5 @@
 //! Known-answer tests. Before a node is unsealed, each algorithm must reproduce a test vector from its standard or from another
-//! implementation. A faulty CPU, library or build must never use a key, because its output could never be read again.
+//! implementation. A faulty CPU, library or build must never use a key, because data that it encrypts could never be decrypted.
 
 mod user_algorithms;
 

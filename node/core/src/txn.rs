@@ -310,7 +310,7 @@ pub enum Conflict {
     TooOld,
     /// Cancelled before it was applied.
     Cancelled,
-    /// A `Cancel` came too late: the transaction was applied before.
+    /// A `Cancel` came too late: the transaction that it tried to cancel was already applied.
     Decided,
     /// The transaction breaks a rule that a correctly working node never breaks.
     Unlawful,

@@ -8,7 +8,7 @@ use crate::time::UnixMs;
 use core::net::IpAddr;
 use std::sync::Arc;
 
-/// A node may record up to this many names from an encryption context. The next constant limits their total length in bytes.
+/// Maximum number of names that a node records from an encryption context. `AUDITED_NAMES_BYTES_MAX` limits their total length.
 pub const AUDITED_NAMES_MAX: usize = 8;
 pub const AUDITED_NAMES_BYTES_MAX: usize = 128;
 /// Maximum total length of the names and values of the recorded pairs.

@@ -1,9 +1,9 @@
 //! The audit log of one node: files of frames. Audit records are hash-chained across all files, with signed heads
 //! between them.
 //!
-//! A frame is: kind u8, length u32, the length's complement u32, the body, and SHA-256("claviger/v1/book" 00, kind,
-//! hash of the audit record before, body). Signed heads do not change the hash that the next audit record is chained
-//! to. The complement distinguishes a changed length from a frame that a crash cut off.
+//! A frame is: kind u8, length u32, the length's complement u32, the body, and SHA-256("claviger/v1/book" 00, kind, hash of the
+//! previous audit record, body). Signed heads do not change the hash that the next audit record is chained to. The complement lets
+//! a reader detect a corrupted length, which could otherwise look like a frame that was truncated by a crash.
 
 use super::{AUDIT_RECORD_BYTES_MAX, AuditRecord};
 use crate::codec::{Canonical, Malformed, Reader, Writer};

@@ -78,7 +78,7 @@ pub struct AuditLogSummary {
     pub start_position: Option<AuditLogPosition>,
     /// Total size of the complete frames in the last file. If `torn` is set, truncate the file to this length before appending to it.
     pub whole_bytes: u64,
-    /// True if the last file ends inside a frame or in zeroes, as a crash may leave it.
+    /// True if the last file ends in the middle of a frame, or ends in zeroes. A crash can cause either.
     pub torn: bool,
     /// Hash of the record given to [`AuditLogReader::with_sought_record`], if it was read.
     pub sought_hash: Option<Digest>,

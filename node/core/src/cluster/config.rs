@@ -116,8 +116,8 @@ pub struct SignedConfig {
     /// Made with the transaction key of the previous config. The first config uses the transaction key of the genesis.
     pub signature: Signature,
     /// A second signature over the same bytes, made with the identity key of the surviving node that the mandate names. Only a config
-    /// that begins a generation has this signature. The mandate is not secret, so without this signature the transaction key alone
-    /// would be enough to begin a generation.
+    /// that begins a generation has this signature. The mandate is not secret, so without this signature, anyone with the transaction
+    /// key could copy the mandate and begin the generation.
     pub survivor: Option<Signature>,
 }
 

@@ -343,9 +343,9 @@ fn find_put_value<'a>(txn: &'a Txn, key: &RecordKey) -> Option<&'a [u8]> {
 const BROKEN: &str = "the config chain is broken";
 /// Tables that only a new config may change.
 const CHAIN_TABLES: [Table; 3] = [Table::ClusterConfig, Table::Genesis, Table::MemberList];
-/// A mandate must name one of the newest configs, and this is how many of them qualify. It may name an older config because the
-/// survivor's log can hold configs that were not yet applied when the mandate was requested. There are fewer such configs than this
-/// limit, because each config needs a majority.
+/// A mandate must name a config that is among this many newest configs. The named config does not have to be the very newest,
+/// because the survivor's log can hold configs that were not yet applied when the mandate was requested. The number of unapplied
+/// configs stays below this limit, because each config needs a majority.
 pub const RECENT_CONFIGS_MAX: usize = 64;
 /// The generation of a new cluster. Recover, restore and promotion increment it.
 const FIRST_GENERATION: u64 = 1;

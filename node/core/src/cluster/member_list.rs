@@ -141,8 +141,8 @@ impl MemberList {
             && are_distinct(|member| &member.disk.0)
     }
 
-    /// Prepares this list to follow `old`. If no node gains or loses a vote, the list keeps the previous voters of `old`, because
-    /// Raft may still be replacing them. So a node can join even while Raft waits for a new voter that may never catch up.
+    /// Prepares this list to follow `old`. If no node gains or loses a vote, the list keeps the `previous_voters` of `old`, because Raft
+    /// may still be using those voters. This lets a node join even while Raft waits for a new voter that may never catch up.
     pub fn carry_over_previous_voters(self, old: &MemberList) -> MemberList {
         let previous_voters =
             if self.can_keep_previous_voters_of(old) { old.previous_voters.clone() } else { self.previous_voters };

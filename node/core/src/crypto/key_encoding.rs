@@ -56,8 +56,8 @@ fn decode_by_family(algorithm: Algorithm, bytes: &[u8]) -> Result<SecretBytes, &
     }
 }
 
-/// Checks that the public key and the expanded key, if present, both match the seed. Only the seed is stored here, but another tool
-/// may have used the other parts of the same file.
+/// Checks that the public key and the expanded key, if present, both match the seed. Claviger stores only the seed, but another tool
+/// may have used the other parts of the file. If those parts did not match the seed, the two tools would be using different keys.
 fn seed_matches_rest_of_key(algorithm: Algorithm, der: &[u8], seed: &SecretBytes) -> Option<bool> {
     let info = PrivateKeyInfoRef::from_der(der).ok()?;
     let expanded =

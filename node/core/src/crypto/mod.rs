@@ -69,7 +69,7 @@ const DEFAULT: &Algorithms = &AWS_LC;
 /// Encrypts slots, the keyring, and shares and root keys in transit. Makes and verifies the signatures of configs, custodians and nodes.
 const CUSTODY: &Algorithms = &RUST_CRYPTO;
 
-/// SHA-256 over the concatenated parts. The caller must make sure that no two lists of parts give the same bytes.
+/// SHA-256 over the concatenated parts. The caller must make sure that two different lists of parts never concatenate to the same bytes.
 pub fn sha256(parts: &[&[u8]]) -> Digest {
     Digest((DEFAULT.sha256)(parts))
 }

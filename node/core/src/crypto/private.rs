@@ -218,8 +218,7 @@ impl PrivateKey {
         Ok(ciphertext)
     }
 
-    /// Returns the same error for every invalid ciphertext: distinct errors would let callers decrypt (Manger, CRYPTO
-    /// 2001).
+    /// Returns the same error for every invalid ciphertext. Distinct errors would give callers a padding oracle (Manger, CRYPTO 2001).
     pub fn decrypt(&self, ciphertext: &[u8], hash: OaepHash) -> Result<SecretBytes, Error> {
         let ParsedPrivateKey::RsaOaep(key, _, default) = &*self.parsed else { return Err(ALGORITHM_UNCHECKED.into()) };
         let padding = self.choose_oaep(default, hash)?;

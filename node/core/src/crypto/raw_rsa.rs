@@ -138,7 +138,7 @@ pub fn encrypt(object: &ObjectRecord, material: &SecretBytes, input: &OaepInput)
     Ok(ciphertext)
 }
 
-/// Returns the same error for every invalid ciphertext: distinct errors would let callers decrypt (Manger, CRYPTO 2001).
+/// Returns the same error for every invalid ciphertext. Distinct errors would give callers a padding oracle (Manger, CRYPTO 2001).
 pub fn decrypt(
     object: &ObjectRecord,
     material: &SecretBytes,

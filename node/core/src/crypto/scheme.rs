@@ -21,7 +21,8 @@ pub enum SignaturePadding {
     PssMaxSalt,
 }
 
-/// The hash for RSA-OAEP and its MGF1. The caller must name the hash. Trying both hashes in turn would reveal which of them failed.
+/// The hash for RSA-OAEP and its MGF1. The caller must say which hash to use. A node does not try both hashes in turn, because that
+/// would reveal which of them failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OaepHash {
     KeyDefault,

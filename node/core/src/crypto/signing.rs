@@ -58,8 +58,8 @@ pub fn verify_batch(signed: &SignedBatch, key: &TxnKey) -> bool {
         && (DEFAULT.ed25519_verify)(&key.public.0, &signed.batch.signed_bytes(), &signed.signature.0)
 }
 
-/// True if the 32 bytes encode a y coordinate that is below the field's prime and does not belong to a point of small order. The
-/// library checks that the point exists.
+/// True if the 32 bytes encode a y coordinate that is below the field's prime and does not belong to a point of small order. This
+/// function does not check that the point is on the curve, because the signature library does.
 pub(super) fn is_canonical_and_not_small_order(bytes: &[u8; 32]) -> bool {
     let mut y = *bytes;
     y[31] &= 0x7f;

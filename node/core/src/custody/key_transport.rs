@@ -49,7 +49,8 @@ pub struct OneTimeKey {
     pub lineage: Lineage,
     /// The node that will receive and decrypt the root key.
     pub to: NodeId,
-    /// The current seal epoch of both sender and receiver. So a transfer made before a seal-all cannot unseal a node afterwards.
+    /// The current seal epoch of both sender and receiver. A seal-all increments the epoch, so an earlier transfer of the root key cannot
+    /// unseal a node after the seal-all.
     pub seal_epoch: u64,
     /// A random value that the sender of the root key chooses, so that an old signature cannot be replayed.
     pub nonce: [u8; 32],

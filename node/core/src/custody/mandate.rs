@@ -21,8 +21,8 @@ use std::collections::BTreeSet;
 pub const MANDATE_MS: u64 = 3_600_000;
 
 const FORMAT: u16 = 1;
-/// Format of a mandate that keeps other members as learners. It is written only at feature level 3 or higher, because an older node
-/// could not read the mandate, and so would not learn that it is retired.
+/// Format of a mandate that keeps other members as learners. This format is written only at feature level 3 or higher. An older node
+/// cannot read the format, so it would not find out that the mandate has retired it.
 const FORMAT_WITH_OTHERS: u16 = 2;
 const SOURCE_SURVIVOR: u8 = 1;
 const SOURCE_RESTORED: u8 = 2;

@@ -225,8 +225,8 @@ fn proof_signed_bytes(challenge: &[u8]) -> Vec<u8> {
 /// Each byte of the secret, in order, gets its own polynomial. Its coefficients a_1 to a_(k-1) are the low bytes of the next k-1
 /// u32 values from `drbg`.
 pub fn deal(secret: &Secret32, context: &ShareContext, drbg: &mut Drbg) -> Vec<Share> {
-    // The library leaves the polynomial of the last byte in freed memory. Append a zero byte, so that this polynomial reveals
-    // nothing.
+    // The library leaves the polynomial of the last input byte in freed memory. Append a zero byte to the secret, so that the leaked
+    // polynomial belongs to the zero byte and reveals nothing about the secret.
     let padded = SecretBytes::from_vec([secret.expose().as_slice(), &[0]].concat());
     let mut k = usize::from(context.threshold);
     let n = usize::from(context.count);

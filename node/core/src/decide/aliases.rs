@@ -1,7 +1,7 @@
 //! Creates, changes, deletes and lists aliases. An alias of a destroyed key counts as absent.
 //!
-//! A key and an alias never have the same name. Otherwise a program with `orders*=manage` could create a key that receives the
-//! calls meant for `alias/orders`.
+//! A key and an alias never have the same name. Otherwise a program with the grant `orders*=manage` could create a key named
+//! `orders`, and that key would receive the calls meant for `alias/orders`.
 
 use super::annotations::{read_annotations, write_annotations};
 use super::draft::TxnDraft;
@@ -39,8 +39,8 @@ fn has_had_aliases(txn_ctx: &TxnContext<'_>, tenant: TenantTag) -> bool {
 /// Adds a precondition to the creation of a key: no alias has the key's name.
 ///
 /// Nodes below feature level 8 cannot read a precondition on an alias, so the precondition is added only if the tenant has ever had
-/// an alias. A concurrent first alias is still detected: creating it rewrites the tenant's policy record, and every new key has a
-/// precondition on that record.
+/// an alias. If the tenant's first alias is created concurrently, the conflict is still detected. Creating that alias rewrites the
+/// tenant's policy record, and every key creation has a precondition on that record.
 pub(super) fn reserve_name_for_key<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,

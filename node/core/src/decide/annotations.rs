@@ -30,7 +30,7 @@ pub(super) fn write_annotations(
     Ok(())
 }
 
-/// As [`super::create_key`], with annotations in the same transaction.
+/// Like [`super::create_key`], but also writes the key's annotations in the same transaction.
 pub fn create_annotated_key(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<CreateKeyWithOptions>,

@@ -104,12 +104,12 @@ pub fn enforce_approvals_and_confirmation<T>(
     // who sign with their own shares send none.
     let for_holders = request.operation == Operation::ConsentToResharing && request.idempotency_key.is_some();
     if request.operation.safeguard() == Safeguard::Unguarded && !sets_policy && !for_holders {
-        // Dealing new shares normally needs no security key, so that a lost security key cannot block it. But it does need one if it
-        // discards the shares of an earlier resharing, because those may be the last shares that can open the cluster.
+        // Dealing new shares normally needs no security key, so that a lost security key cannot block a resharing. The exception is a
+        // call that discards the shares of an earlier resharing, because those may be the last shares that can open the cluster.
         let discards_shares =
             request.operation == Operation::BeginResharing && pending_or_agreed_resharing(txn_ctx)?.is_some();
-        // `RemoveGrants` never waits for approval. It still needs a security key confirmation if it removes a person's security keys,
-        // which happens when it removes their `administer` right.
+        // `RemoveGrants` never waits for approval. But removing a person's `administer` right can also remove their security keys, and
+        // in that case the call needs a security key confirmation.
         if discards_shares || decision.txn.puts.iter().any(|put| put.key == SecurityKeys::record_key()) {
             check_security_key_confirmation(txn_ctx, request)?;
         }

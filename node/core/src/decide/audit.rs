@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 /// Maximum number of audit records that are deleted when one head is stored.
 pub const CLOSED_MAX: usize = 256;
 
-/// Stores the newest head of a node's audit log, if one is given, and deletes the audit records in `closed`. Those records were
-/// written by transactions, and the node's audit log now has them with their outcome. The node does this in the background, without
-/// a permit.
+/// Stores the newest head of a node's audit log, if one is given, and deletes the audit records in `closed` from the ledger.
+/// Transactions wrote those records. They are no longer needed, because the node's audit log now holds them with their outcomes.
+/// The node calls this function in the background, without a permit.
 ///
 /// # Panics
 /// If `closed` has more than [`CLOSED_MAX`] entries.

@@ -144,7 +144,7 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
         Decision { changes_nothing: self.changes_nothing, loosens_key_policy: false, txn: self.into_txn(txn), outcome }
     }
 
-    /// As [`TxnDraft::finish_into_decision`], for an outcome that is only a number.
+    /// Like [`TxnDraft::finish_into_decision`], but the outcome is only a number.
     pub fn finish_with_number_outcome(self, metadata: TxnMetadata, number: u64, drbg: &mut Drbg) -> Decision<u64> {
         self.finish_into_decision(metadata, &number.to_be_bytes(), number, drbg)
     }

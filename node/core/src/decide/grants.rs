@@ -315,8 +315,8 @@ pub(super) fn write_grant_record(
     Ok(())
 }
 
-/// Returns the resources that are in `grants` but not in `others`, as text. Skips existing keys: keys are never deleted, so their
-/// own records preserve their names.
+/// Returns the resources that are in `grants` but not in `others`, as text. Skips resources that are existing keys. A key's record is
+/// never deleted, so the key's name does not have to be preserved separately.
 fn resources_to_name(txn_ctx: &TxnContext<'_>, grants: &[KeyGrant], others: &[KeyGrant]) -> Vec<String> {
     let is_existing_key = |grant: &KeyGrant| match &grant.keys {
         KeySelector::Key(key) => {
@@ -330,8 +330,8 @@ fn resources_to_name(txn_ctx: &TxnContext<'_>, grants: &[KeyGrant], others: &[Ke
     only_here.filter(|grant| !is_existing_key(grant)).map(subject::for_grant_scope).collect()
 }
 
-/// Refuses a record that lets a tenant's administrator use that tenant's keys. Administrators cannot use their tenant's keys, so such
-/// a grant would have no effect.
+/// Refuses a record that gives a tenant's administrator a grant to use that tenant's keys. Such a grant would have no effect, because
+/// authorization never lets administrators use their own tenant's keys.
 fn check_tenant_administrator(record: &GrantRecord) -> Result<(), InvalidRequest> {
     let allowed = UseSet::from_uses(&[GrantUse::Administer, GrantUse::Manage]);
     for administered in record.grants.iter().filter(|grant| grant.allows(GrantUse::Administer)) {

@@ -157,9 +157,9 @@ fn is_unconfirmed_attachment(version: &KeyVersion) -> bool {
         && matches!(version.state, VersionState::Enabled | VersionState::Disabled)
 }
 
-/// Drops all versions of a key whose ID is wrong because the wrong HSM object was attached first. This frees the key's name. It is
-/// allowed only if the key has never encrypted. Fails if a version is enabled, because that version may have been recovered and may
-/// be in use for decryption.
+/// Drops all versions of a key, which frees the key's name. This is needed if the wrong HSM object was attached first and so gave the
+/// key the wrong ID. Only a key that has never encrypted can be dropped. Fails if a version is enabled, because that version may
+/// have been recovered and may be in use for decryption.
 fn drop_versions_of_wrong_key(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,

@@ -272,8 +272,8 @@ fn apply_request(txn_ctx: &TxnContext<'_>, before: ClusterKeyPolicy, req: &Updat
     after
 }
 
-/// Starts or ends a key's exemption from `max_rotation_period`. Starting it also removes the key's rotation schedule, because that
-/// rule may have set the schedule.
+/// Starts or ends a key's exemption from `max_rotation_period`. Starting an exemption also removes the key's rotation schedule, because
+/// the schedule may have been set by `max_rotation_period`.
 fn change_exemption(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,

@@ -19,9 +19,9 @@ use crate::time::UnixMs;
 /// either bound. It normally lags behind the true time, but it stays ahead if a majority of clocks once ran ahead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoterClocks {
-    /// Most clocks have reached this time.
+    /// The clocks of a majority of voters show this time or a later time.
     pub earliest: UnixMs,
-    /// Most clocks have not passed this time.
+    /// The clocks of a majority of voters show this time or an earlier time.
     pub latest: UnixMs,
     /// True if the clock of a voter has jumped in the last day.
     pub jumped: bool,

@@ -39,8 +39,8 @@ pub struct VersionId {
 }
 
 impl VersionId {
-    /// Returns an id that only sets the version's number. The id is deterministic, so a repeated import counts as the same call and
-    /// keeps its approvals.
+    /// Returns an id for an import that specifies only the version's number. The other fields are derived from `name` and `number`, so a
+    /// repeated import counts as the same call and keeps its approvals.
     pub fn from_number(name: &KeyName, number: u32) -> VersionId {
         let key = digest_of_name(name);
         let material = sha256(&[&key, &number.to_be_bytes()]).0;

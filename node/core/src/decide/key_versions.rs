@@ -22,7 +22,7 @@ pub enum VersionChange {
     Destroy(UnixMs),
     /// Like `Destroy`, but also accepts the primary version if all other versions are destroyed or scheduled for destruction.
     DestroyIncludingLast(UnixMs),
-    /// As `Destroy`, with a wait of at least this many milliseconds.
+    /// Like `Destroy`, but the waiting period lasts at least the given number of milliseconds.
     DestroyWithMinimumWait(UnixMs, u64),
     Restore,
 }

@@ -417,7 +417,7 @@ pub fn read_key_version_material(
     })
 }
 
-/// As [`read_key_version_material`], for records that are not in a view.
+/// Like [`read_key_version_material`], but gets the material's record from the closure `record` instead of from a view.
 pub(crate) fn fetch_and_decrypt_material(
     encrypted_records: EncryptedRecords<'_>,
     wrapping_keys: &WrappingKeys,

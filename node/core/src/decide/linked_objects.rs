@@ -99,8 +99,8 @@ pub struct Replacement {
 /// Generates a symmetric key that takes over the names of `old_id`. The old key keeps its state and its material. This is a
 /// rotation, so no rule about new keys applies.
 ///
-/// KMIP has no request IDs. So if the old key already has a replacement that is not destroyed, this returns the existing
-/// replacement.
+/// KMIP has no request IDs to identify a retry. To make retries safe, this function returns the existing replacement if the old key
+/// already has a replacement that is not destroyed.
 pub fn replace_symmetric_key_object(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<CreateObject>,
@@ -154,7 +154,8 @@ pub fn replace_symmetric_key_object(
     write_object_and_finish(txn_ctx, draft, object, txn_metadata, drbg)
 }
 
-/// Finds the key that has replaced the old key. Both keys must link to each other, because a client can also set a link by itself.
+/// Finds the key that has replaced the old key. Each key must link to the other. One link is not enough, because a client can also
+/// set a link directly.
 fn find_live_replacement(
     txn_ctx: &TxnContext<'_>,
     old: &ObjectRecord,

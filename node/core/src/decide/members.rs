@@ -283,9 +283,9 @@ pub fn set_member_role(
     Ok(draft.finish_with_number_outcome(metadata, after.epoch, drbg))
 }
 
-/// Retires a learner permanently. Its key, disk and number are never accepted again, and its HSM slots are deleted. This also
-/// rotates the root key, the transaction key and the audit key, because the node may have the old root key and still receives this
-/// log entry. The outcome is the new epoch of the member list.
+/// Retires a learner permanently. Its key, disk and number are never accepted again, and its HSM slots are deleted. Also rotates the
+/// root key, the transaction key and the audit key. The rotation is needed because the retired node may have the old root key, and
+/// still receives the log entry that retires it. The outcome is the new epoch of the member list.
 ///
 /// # Errors
 /// `NotFound`; `FailedPrecondition` for a voter: make it a learner first; `LastHsm` if too few HSMs would be left; as for

@@ -171,7 +171,7 @@ pub struct TxnContext<'a> {
     pub txn_count: u64,
     /// Cluster time at the view's revision. All expiry rules use this time.
     pub now: UnixMs,
-    /// The deciding node's own clock. It is used only for dates shown to people, see [`clamp_display_time`].
+    /// The deciding node's own clock. It is used mainly for dates shown to people, see [`clamp_display_time`].
     pub clock: UnixMs,
     /// True if the clocks of most voters agree with `clock`. In that case `clock` is used even if cluster time is ahead of it.
     pub clock_confirmed: bool,
@@ -201,7 +201,7 @@ impl<'a> TxnContext<'a> {
     /// still be listed.
     ///
     /// # Errors
-    /// Fails if the record does not decrypt and the keyring has just been replaced, because the record may then be intact.
+    /// Fails if the record does not decrypt and the keyring has just been replaced. The record may be intact and need the new keyring.
     fn decrypt_or_skip<T: Canonical>(&self, key: &RecordKey, record: &Record) -> Result<Option<T>, InternalError> {
         self.skip_if_unreadable(key, record, self.encrypted_records().decrypt_and_parse(key, record))
     }

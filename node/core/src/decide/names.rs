@@ -95,9 +95,9 @@ pub(super) fn keep_former_name(txn_ctx: &TxnContext<'_>, draft: &mut TxnDraft<'_
     }
 }
 
-/// Stores the names that a tenant's administrator uses for the first time, and counts them against the tenant's limit. This happens
-/// when a grant is added instead of when it is removed. A removal must never be refused because of the limit, and must never drop a
-/// name that the audit log needs.
+/// Stores the names that a tenant's administrator uses for the first time, and counts them against the tenant's limit. Names are
+/// counted when a grant is added, because the removal of the grant would be too late. At the limit, the removal would have to fail
+/// or drop a name that the audit log needs, and neither is allowed.
 pub(super) fn charge_granted_names(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,

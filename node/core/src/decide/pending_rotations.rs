@@ -45,8 +45,8 @@ impl PendingRotation {
         Ok(Some(if is_from_before_recovery { PendingRotation { requester: None, ..pending } } else { pending }))
     }
 
-    /// True while this rotation's version is still the key's next version. That ends when it becomes primary, or an import adds a
-    /// later one.
+    /// True while this rotation's version is still the key's next version. False once the version has become primary, or once an import
+    /// has added a later version.
     pub(super) fn is_unfinished(&self, key: &KeyRecord) -> bool {
         key.prepared_next_version().is_some_and(|next| next.number == self.version)
     }

@@ -171,8 +171,8 @@ fn rights_unknown_to_roles(grants: &[KeyGrant]) -> Vec<KeyGrant> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleDeletion {
     Everything,
-    /// Removes only the rights that `GetRole` shows. A program that reads a role and removes the last visible right cannot see the
-    /// grantee's other rights, so those are kept.
+    /// Removes only the rights that `GetRole` shows, and keeps the other rights. A program may delete a role to remove the last right
+    /// that it can see, without knowing that the grantee has other rights.
     RightsKnownToRoles,
 }
 
@@ -275,7 +275,7 @@ pub fn deny_certificate(
     let denied = list_denied_certificates(txn_ctx.view)?;
     let denied_by = permit.caller().identity()?.clone();
     let theirs = denied.iter().filter(|one| one.denied_by == denied_by).count();
-    // Allowing a certificate again may need approvals, so one administrator alone must not be able to fill the table.
+    // Limit each administrator's denials, so that one administrator cannot fill the table. Freeing an entry may need approvals.
     if denied.len() >= DENIED_MAX || theirs >= DENIED_BY_ONE_MAX {
         return Err(InvalidRequest::TooMany(
             "too many certificates are denied (the limit is 1,024 for one administrator, and 4,096 in total); remove \

@@ -92,8 +92,8 @@ pub fn prepare_rotation(
     rotation.prepare(Some(permit.caller().id()), txn_ctx.display_time(), metadata, drbg)
 }
 
-/// Rotates without waiting for a backup or the second region. Skips a version that is already waiting, because it may have leaked
-/// too.
+/// Rotates without waiting for a backup or the second region. If a version is already waiting to become primary, that version is
+/// skipped, because it may have leaked together with the primary version.
 pub fn force_rotation(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ForceRotateKey>,
@@ -234,8 +234,8 @@ impl<'d, 'a> Rotation<'d, 'a> {
         self.pending.as_ref().is_some_and(|pending| pending.is_unfinished(&self.key))
     }
 
-    /// True for a signing key that publishes each version one rotation before it signs. This stays true if an import has replaced the next
-    /// version, because a scheduled rotation must never start signing with an unpublished version.
+    /// True for a signing key whose versions are each published one rotation before they start to sign. Also true after an import has
+    /// replaced such a key's next version, because a scheduled rotation must never start signing with an unpublished version.
     fn keeps_next_version(&self) -> bool {
         let has_schedule = !self.key.algorithm.names_version_in_outputs() && self.key.policy.rotation.is_some();
         !self.is_pending() && (self.key.prepared_next_version().is_some() || has_schedule)

@@ -12,7 +12,8 @@ use std::fmt::Display;
 
 const NUMBER_MAX: u64 = VERSIONS_MAX as u64;
 const VERBS: [&str; 2] = ["gave", "took"];
-/// Related rights are recorded together as one text. This keeps the number of texts small, and an audit search must try all of them.
+/// Related rights are recorded together as one text. The number of possible texts must stay small, because an audit search must try
+/// every possible text.
 const PAIRS: [&[GrantUse]; 7] = [
     &[GrantUse::Encrypt, GrantUse::Decrypt],
     &[GrantUse::Sign, GrantUse::Verify],
@@ -217,7 +218,7 @@ pub fn changed_right_texts(before: Option<&CallerRoles>, after: Option<&CallerRo
     [added_right_texts(before, after, gave), added_right_texts(after, before, took)].concat()
 }
 
-/// As [`changed_right_texts`], for grants alone.
+/// Like [`changed_right_texts`], but compares only grants.
 pub fn changed_grant_texts(before: &[KeyGrant], after: &[KeyGrant]) -> Vec<String> {
     let [gave, took] = VERBS;
     [added_grant_texts(before, after, gave), added_grant_texts(after, before, took)].concat()

@@ -17,8 +17,8 @@ use crate::record::{RecordView, generation_base_revision};
 const NUMBERS_PER_GENERATION: u64 = 100_000;
 /// A key can be rotated at least this many times in one generation before its version numbers reach the next generation's range.
 const GAP_MIN: u64 = 10_000;
-/// The number of possible starting points in a generation's range. The mandate's random nonce picks one. Otherwise, restoring the same
-/// backup twice would begin the same generation twice and reuse its version numbers.
+/// The number of possible starting points in a generation's range. The mandate's random nonce picks the starting point. Restoring the
+/// same backup twice begins the same generation twice, so with a fixed starting point, both restores would use the same numbers.
 const STARTS: u64 = 900;
 const NUMBERS_PER_START: u64 = 100;
 

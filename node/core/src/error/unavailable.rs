@@ -19,7 +19,8 @@ pub enum UnavailableReason {
     Witness,
     /// Like `NoQuorum`, but the node's peer certificate has expired.
     PeerCertificateExpired,
-    /// Returned only by health checks, because callers reject the node's certificate before they send a call.
+    /// The node's server certificate has expired. Only health checks return this reason, because other callers reject the certificate
+    /// before they send a call.
     ServerCertificateExpired,
     /// The node has restarted, and at least one other voter has not reached it yet. Only health checks return this reason.
     NotReachedByPeers,
@@ -51,7 +52,7 @@ pub enum UnavailableReason {
     NoSlot,
     /// Opening the cluster needs custodians and an HSM, and this node has no usable HSM.
     WithoutHsm,
-    /// The node cannot be unsealed, because its audit log lacks records that the cluster knows it has written.
+    /// The node cannot be unsealed, because records are missing from its audit log. The cluster knows that the node wrote those records.
     AuditLogLost,
     /// The transaction may or may not be applied. The caller must retry with the same request id.
     Unknown(TxnId),

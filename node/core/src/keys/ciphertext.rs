@@ -143,8 +143,8 @@ impl<'a> Ciphertext<'a> {
     }
 }
 
-/// The key for all messages with the same material and salt. One node may reuse it for up to 2^16 messages or one second. It
-/// implements neither Debug nor Clone.
+/// The key for all messages with the same material and salt. One node may reuse the key for up to 2^16 messages or one second. This
+/// type implements neither Debug nor Clone.
 pub struct MessageKey {
     key: AeadKey,
     commitment: [u8; 32],

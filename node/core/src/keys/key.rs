@@ -21,8 +21,8 @@ use std::collections::BTreeMap;
 pub use crate::keys::material::Algorithm;
 
 pub const VERSIONS_MAX: usize = 4_096;
-/// Users are warned about the version limit once a key has this many versions. At one rotation per day, that leaves more than a
-/// year.
+/// Users are warned about the version limit once a key has this many versions. At one rotation per day, the warning comes more than
+/// a year before the key reaches the limit.
 pub const VERSIONS_MANY: usize = VERSIONS_MAX / 8 * 7;
 pub const LABELS_MAX: usize = 32;
 /// The label that holds Transit's `min_encryption_version`.

@@ -210,8 +210,8 @@ impl KeyRules {
         broken.into_iter().flatten()
     }
 
-    /// Returns the rules that a new object breaks. `forbid_exportable` does not apply, because clients are meant to fetch objects,
-    /// like data keys. The right `export` controls who may fetch them.
+    /// Returns the rules that a new object breaks. `forbid_exportable` does not apply, because clients are meant to fetch objects, just
+    /// as they fetch data keys. The right `export` controls who may fetch objects.
     pub fn find_rules_broken_by_object(self, object: ObjectProperties) -> impl Iterator<Item = BrokenRule> {
         let unlisted = self.algorithms.filter(|allowed| !allowed.iter().any(|algorithm| object.fits(algorithm)));
 

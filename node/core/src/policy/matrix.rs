@@ -29,7 +29,7 @@ pub enum AllowedCallers {
     Founders,
     /// Callers with one of these roles.
     ClusterRoles(&'static [RoleKind]),
-    /// Callers with one of these roles, and before initialization the founders.
+    /// Callers with one of these roles. Before the cluster is initialized, the founders are allowed.
     ClusterRolesAndFounders(&'static [RoleKind]),
     /// Callers with one of these roles. Also key users who have a grant on the key, whichever uses that grant allows.
     ClusterRolesAndKeyUsers(&'static [RoleKind]),

@@ -68,8 +68,8 @@ pub enum Safeguard {
     /// No safeguard. Calls that stop something (seal, deny, disable) never wait for approvals. Resharing and recovery are also in
     /// this group, because custodians consent to them with their shares.
     Unguarded,
-    /// If the cluster requires security keys, the call needs a security key, or the approval of custodians instead. An approval
-    /// policy cannot list the call.
+    /// If the cluster requires security keys, the call needs a security key. For some of these calls, the approval of custodians replaces
+    /// the security key. An approval policy cannot list the call.
     SecurityKey,
     /// The call needs a security key if the cluster requires one. It also needs approvals if the approval policy lists the call.
     Approvable,
@@ -95,8 +95,8 @@ pub enum AuditCategory {
     /// Changes who may act as an identity.
     CredentialChange,
     SecurityKeyChange,
-    /// All other calls, including key lookups. A lookup does not count as a use of the key, because a thief would look the key up
-    /// before using it.
+    /// All other calls, including key lookups. A lookup does not count as a use of the key. A thief would look the key up before using
+    /// it, so counting the lookup would make the thief's first real use look normal.
     Other,
 }
 

@@ -117,7 +117,7 @@ impl<A: Action> Permit<A> {
 }
 
 impl Permit<ReEncrypt> {
-    /// True if the caller has the right `reencrypt`, which is enough while key and context stay the same.
+    /// True if the caller has the right `reencrypt`, which is enough to re-encrypt under the same key and the same context.
     pub fn allows_same_key_and_context(&self) -> bool {
         self.rights.can_use_key(&self.on, GrantUse::Reencrypt)
     }
@@ -166,7 +166,8 @@ pub enum DenialReason {
 }
 
 impl From<DenialReason> for Error {
-    /// Every caller may see the seal status, so reasons about the seal status are returned. All other reasons become `Denied`.
+    /// Reasons about the seal status are returned, because every caller may see that status. A denied certificate, a missing certificate
+    /// and a missing role all become `Denied`, without details.
     fn from(reason: DenialReason) -> Self {
         match reason {
             DenialReason::Certificate | DenialReason::NeedsCertificate | DenialReason::Role => Error::Denied,

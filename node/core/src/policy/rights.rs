@@ -82,7 +82,8 @@ impl Rights {
         } else if is_watched && !caller.is_authentication_current(view) {
             Some(DenialReason::IssuersChanged)
         } else if caller.has_token() && (!roles.is_empty() || administers_tenant()) {
-            // Refuse the token instead of just ignoring the roles. Otherwise an administrator with grants could use keys.
+            // Refuse the token instead of just ignoring the roles. If the roles were ignored, an administrator who also has grants could
+            // use keys by presenting a token.
             Some(DenialReason::NeedsCertificate)
         } else {
             None
@@ -115,8 +116,8 @@ impl Rights {
         &self.0.caller
     }
 
-    /// True if the caller may do more than every holder of a trusted certificate. On a sealed node, grants do not
-    /// count.
+    /// True if the caller has a cluster role or a grant, in addition to the rights that every holder of a trusted certificate has. On a
+    /// sealed node, grants do not count.
     pub fn has_any_right(&self) -> bool {
         self.has_cluster_role() || !self.0.records.is_empty()
     }

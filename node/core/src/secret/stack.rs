@@ -1,8 +1,8 @@
 //! Wipes the copies of a secret that a computation leaves on its thread's stack.
 //!
 //! Every move of a value may copy it, and a type that wipes itself wipes only the last copy. The compiler decides how many other
-//! copies remain. So secrets live on the heap, and code that hands one to a library runs in [`with_wiped_stack`]. The exception is
-//! the encryption of single messages under a derived key, which is too frequent.
+//! copies remain. So secrets live on the heap, and code that passes a secret to a library runs in [`with_wiped_stack`]. The exception
+//! is the encryption of single messages under a derived key, which happens too often to wipe the stack each time.
 
 use zeroize::zeroize_stack;
 

@@ -1,7 +1,7 @@
 //! Public keys and signatures of security keys, as OpenSSH writes them (its `PROTOCOL.u2f` and `PROTOCOL.sshsig`).
 //!
 //! An SSH `string` has the same encoding as our length-prefixed field (`LP`). This module rejects a signature that was made without
-//! a touch or without a PIN, although `ssh-keygen -Y verify` accepts it.
+//! a touch or without a PIN, although `ssh-keygen -Y verify` accepts such a signature.
 
 use crate::algorithm::HashAlgorithm;
 use crate::codec::{Canonical, Malformed, Reader, Writer};

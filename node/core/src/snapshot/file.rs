@@ -170,8 +170,8 @@ impl VerifiedSnapshotFile {
     }
 }
 
-/// Reads a file in pieces of any length. Keeps in memory at most one part, and the records that [`SnapshotFileReader::finish_and_verify`]
-/// needs.
+/// Reads a snapshot file, which may be fed in slices of any length. The reader keeps at most one snapshot part in memory, plus the
+/// records that [`SnapshotFileReader::finish_and_verify`] needs.
 #[derive(Default)]
 pub struct SnapshotFileReader {
     unread: Vec<u8>,

@@ -108,7 +108,7 @@ impl Canonical for CeremonyKey {
 }
 
 /// A custodian's signature that proves their participation in a ceremony. It is made with the custodian's own key, so the ceremony's
-/// host cannot forge it. A signature with the share would not be enough, because the host briefly holds the share.
+/// host cannot forge it. The host could forge a signature that is made with the share, because the host briefly holds the share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PresenceProof {
     /// Ed25519 over the ceremony's challenge and `no_forwarding`.

@@ -18,8 +18,8 @@ use crate::spiffe::SpiffeId;
 use crate::txn::Txn;
 
 /// True if the policy lists the operation, or if the operation could bypass a listed one. For example, a cluster administrator
-/// could use `AddGrants` instead of `SetRole`. This does not apply to tenant administrators: they cannot call `SetRole`, and the
-/// custodians have already approved their right to add grants.
+/// could use `AddGrants` instead of `SetRole`. `AddGrants` by a tenant administrator is not a bypass: tenant administrators cannot
+/// call `SetRole`, and the custodians have already approved their right to add grants.
 pub(super) fn policy_covers_call(
     txn_ctx: &TxnContext<'_>,
     policy: &ApprovalPolicy,
@@ -40,8 +40,8 @@ pub(super) fn is_cluster_administrator(txn_ctx: &TxnContext<'_>, caller: &Spiffe
     caller.as_identity().map_or(Ok(false), |identity| has_role(txn_ctx.view, identity, RoleKind::Administrator))
 }
 
-/// True if custodians use this call to appoint an administrator. Such a call needs as many signatures as the share threshold,
-/// because that many custodians could read every key anyway. The requester may be one of the signers.
+/// True if custodians use this call to appoint an administrator. Such a call needs as many signatures as the share threshold. That
+/// many custodians gain no new power, because they could read every key anyway. The requester may be one of the signers.
 pub(super) fn is_appointment(
     txn_ctx: &TxnContext<'_>,
     requester: &SpiffeId,
@@ -64,9 +64,9 @@ pub(super) fn loosens_policy(policy: &ApprovalPolicy, txn: &Txn) -> bool {
     ApprovalPolicy::from_bytes(&put.value).map_or(true, |next| policy.is_stricter_than(&next))
 }
 
-/// True if a call needs approvals regardless of the policy. This applies to calls that could leave the cluster unable to unseal, in
-/// two ways. Removing a slot removes the fallback for the case that too few custodians remain. Requiring an HSM in addition to the
-/// shares makes the shares useless if that HSM is lost. It also applies when custodians' approval replaces a security key.
+/// True if a call needs approvals regardless of the policy. This includes two calls that could leave the cluster unable to unseal.
+/// Removing a slot removes the fallback that is needed if too few custodians remain. Requiring an HSM in addition to the shares
+/// makes the shares useless if that HSM is lost. Also true for calls in which custodians' approval replaces a security key.
 pub(super) fn always_requires_approval(txn_ctx: &TxnContext<'_>, operation: Operation) -> Result<bool, InternalError> {
     let waits = match operation {
         _ if operation.safeguard() == Safeguard::AlwaysApproved => true,
@@ -113,7 +113,8 @@ pub(super) fn required_approvals(
 
     let threshold = usize::from(holders.threshold);
     let others = holders.holders.len().saturating_sub(1);
-    // Every waiting change of the key policy needs the threshold, because a change that does not loosen the policy now may do so later.
+    // Every waiting change of the key policy needs a threshold of approvals. Even if the change does not loosen the current policy,
+    // it may loosen the policy that is in force when the change is executed.
     let needs_threshold = operation == Operation::UpdateKeyPolicy || always_requires_approval(txn_ctx, operation)?;
     let always = if needs_threshold { threshold.min(others) } else { 0 };
     Ok(by_policy.min(threshold).min(others).max(always))

@@ -322,7 +322,7 @@ impl SlotsAfterSwap {
         publics.push(SlotPublic { number: new.number, public: new.public.clone() });
         slots.push(new.clone());
 
-        // Sort, because the new slot may not have the highest number: an HSM slot may have been added since the shares were dealt.
+        // Sort, because the new slot does not always have the highest number: an HSM slot may have been added since the shares were dealt.
         publics.sort_by_key(|slot| slot.number);
         slots.sort_by_key(|slot| slot.number);
 

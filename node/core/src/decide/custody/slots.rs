@@ -25,8 +25,8 @@ use crate::record::{RecordKey, RecordView, Table};
 use crate::txn::{Precondition, Put, Txn};
 use std::collections::BTreeSet;
 
-/// Returns the next free slot number. It also avoids the slot number of the last resharing, so that a holder can tell their two
-/// share files apart.
+/// Returns the next free slot number. The result also differs from the slot number of the last resharing. Each share file names its
+/// slot, so a holder of two share files can tell them apart.
 ///
 /// # Errors
 /// `TooMany`.

@@ -117,8 +117,9 @@ impl KeyDerivation {
         self.accept_output(okm.expose())
     }
 
-    /// `hmac` computes HMAC-SHA256 with the HSM object that is expected to be `key`. For a valid ciphertext, `hmac` is called
-    /// twice, and the matching commitment proves that the object is the right one. Otherwise a third call compares the check value.
+    /// Derives the key in an HSM. `hmac` computes HMAC-SHA256 with the HSM object that is expected to be `key`. For a valid ciphertext,
+    /// `hmac` is called twice, and the matching commitment proves that the object is the right one. If there is no matching commitment,
+    /// one more call computes the object's check value, which is compared with the stored check value.
     ///
     /// For a new ciphertext, the key is derived twice and the results are compared. If the HSM gave a wrong answer unnoticed, the
     /// key could never be derived again to decrypt the ciphertext.

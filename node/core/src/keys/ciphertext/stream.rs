@@ -1,10 +1,11 @@
 //! Streams are ciphertexts of any length (suite 2). A stream has the same kind of header as a message, followed by chunks. Each
 //! chunk is sealed separately, so that neither side needs more than one chunk in memory.
 //!
-//! Chunk i is AES-256-GCM under the stream's own key, with nonce = prefix 7, u32 i, u8 last, and AAD = SHA-256 of the AAD that a
-//! message would have (the STREAM construction of Hoang, Reyhanitabar, Rogaway and Vizár, CRYPTO 2015). Every chunk but the last
-//! has [`CHUNK_BYTES`] of plaintext. The last has at least one byte, unless the whole stream is empty. So each plaintext is cut
-//! in exactly one way, and a stream that was truncated, reordered or extended does not open.
+//! Chunk i is encrypted with AES-256-GCM under the stream's own key. Its nonce is the 7-byte prefix, i (u32), and a last-chunk flag
+//! (u8). Its AAD is the SHA-256 of the AAD that a message would have. This is the STREAM construction of Hoang, Reyhanitabar,
+//! Rogaway and Vizár (CRYPTO 2015). Every chunk but the last has [`CHUNK_BYTES`] of plaintext. The last has at least one byte,
+//! unless the whole stream is empty. So each plaintext is cut in exactly one way, and a stream that was truncated, reordered or
+//! extended does not open.
 //!
 //! For each chunk, the code that calls a sealer or an opener must check the rights and the key's state, and pass in the key
 //! material. Sealers and openers keep the stream's key between chunks only if an HSM derived it.
@@ -35,11 +36,11 @@ pub const STREAM_HEADER_BYTES: usize = HEADER_BYTES;
 pub const NONCE_PREFIX_BYTES: usize = 7;
 
 /// Says whether a stream's key depends on anything besides its material and salt. The value is stored in the byte after the nonce
-/// prefix. It is not a new format number, because `claviger` 0.2.0 would not recognize a stream with an unknown format.
+/// prefix. A new format number was not an option, because `claviger` 0.2.0 would not recognize a stream with an unknown format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamKeyBinding {
-    /// The key depends only on the material and the salt. A caller with the key can read the stream without its context, because
-    /// only the authentication tags depend on the context.
+    /// The key depends only on the material and the salt. A caller who has the stream's key can read the stream without knowing its
+    /// context, because only the authentication tags depend on the context.
     None = 0,
     /// The key also depends on the context. Nodes can read such streams from feature level 7 on.
     Context = 1,

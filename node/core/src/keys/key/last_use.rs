@@ -13,8 +13,8 @@ const FORMAT_WITH_OLD_SIGNATURES: u16 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UseKind {
     Any,
-    /// A signature or a MAC made with a version older than the primary version. Rotating the key does not move such a caller to a
-    /// new version.
+    /// A signature or a MAC made with a version older than the primary version. A caller that asks for an older version keeps using that
+    /// version after the key is rotated.
     OldSignature,
 }
 
