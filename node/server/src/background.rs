@@ -75,8 +75,8 @@ pub(crate) fn spawn_periodic_tasks(unsealer: &Arc<Unsealer>, health: GrpcHealth)
     spawn_detached(join_cluster_if_ticket_given(unsealer.membership.clone()));
 }
 
-/// Joins the cluster if the node has a join ticket. Holding a strong reference to the service until then is fine, because the node can do
-/// nothing else before it joins.
+/// Joins the cluster if the node has a join ticket. This task holds a strong reference to the service until the node has joined. That is
+/// fine, because the node can do nothing else before it joins.
 async fn join_cluster_if_ticket_given(membership: Arc<Membership>) {
     if let Some(ticket) = &membership.service.config.ticket {
         membership.join_cluster_with_retries(ticket).await;
@@ -275,8 +275,8 @@ async fn report_health_loop(service: Weak<Service>, health: GrpcHealth) {
     }
 }
 
-/// Completes the audit records that a crash left without an outcome. This runs once, when the node first opens after it starts. Records
-/// of the running process are completed by that process as usual.
+/// Completes the audit records that a crash left without an outcome. This runs once, when the node first opens after it starts. It does
+/// not handle the records of calls to the current process, which are completed in the usual way.
 async fn complete_interrupted_audit_records(audit: Weak<AuditManager>) {
     let Some((mut open, mut usable)) =
         audit.upgrade().map(|a| (a.service.seal.subscribe(), a.service.audit_log.subscribe_to_writability()))

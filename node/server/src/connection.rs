@@ -26,7 +26,7 @@ impl ClientConnection {
         ClientConnection { origin: CallOrigin::new(leaf_der, None).into(), send_tracker: Arc::default() }
     }
 
-    /// As [`ClientConnection::from_certificate`], with the client's address for the audit log.
+    /// Like [`ClientConnection::from_certificate`], but also stores the client's address for the audit log.
     pub fn from_certificate_and_address(leaf_der: &[u8], address: IpAddr) -> Self {
         ClientConnection { origin: CallOrigin::new(Some(leaf_der), Some(address)).into(), send_tracker: Arc::default() }
     }

@@ -173,8 +173,8 @@ impl ScheduleScan<'_> {
         })
     }
 
-    /// If destruction must be postponed, returns a log text that says when it will happen. Call this after fetching the voters' clocks,
-    /// so that it detects a clock jump that happened before they answered.
+    /// If destruction must be postponed, returns a log text that says when the destruction will happen. Call this function after fetching
+    /// the voters' clocks, so that it detects a clock jump that happened before the voters answered.
     fn postponed_destruction_time_text(&self) -> Option<&'static str> {
         // Also use the voters' reports: if this node started after the clock jump, it has not seen the jump itself.
         let leapt = self.service.clock_watch.read_and_detect_jump().since_jump.is_some()
@@ -246,7 +246,7 @@ impl ScheduleScan<'_> {
     }
 }
 
-/// Uses this node's local records. A tenant whose policy cannot be read must not stop the scan.
+/// Uses this node's local records. Returns None on an error, so that an unreadable tenant policy does not stop the scan.
 fn find_schedule_required_by_rule(service: &Service, key: &KeyRecord) -> Option<RotationSchedule> {
     service.inspect_local_records(|txn_ctx| Ok(decide::find_schedule_required_by_rule(txn_ctx, key)?)).ok().flatten()
 }

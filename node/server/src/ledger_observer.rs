@@ -20,7 +20,7 @@ impl LedgerObserver {
         (Arc::new(LedgerObserver { unsealer: OnceLock::new(), end }), ended)
     }
 
-    /// Sets the unsealer. Earlier transactions need no update, because the node is sealed and has no cached keys.
+    /// Sets the unsealer. Transactions applied before this call can be ignored, because the node is still sealed and has no cached keys.
     pub(crate) fn set_unsealer(&self, unsealer: &Arc<Unsealer>) {
         let bound = self.unsealer.set(Arc::downgrade(unsealer));
         assert!(bound.is_ok(), "the observer's unsealer must be set only once");

@@ -243,7 +243,8 @@ impl Seal {
         }
 
         self.seal_again_if_seal_epoch_advanced()?;
-        // The root key may have been replaced meanwhile, and this node may not have received the new one.
+        // The root key may have been replaced while the node was opening. If this node has not received the new key, it seals itself
+        // again.
         self.switch_to_newest_keyring(&self.ledger.view()).inspect_err(|_| drop(self.seal_for_missing_root())).map(drop)
     }
 

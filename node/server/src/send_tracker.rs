@@ -48,8 +48,8 @@ impl Default for SendTracker {
 impl SendTracker {
     pub fn track_pending_send(self: &Arc<Self>, kind: SendKind) -> SendGuard {
         let mut sends = self.0.lock();
-        // The first pending response restarts the timer. Otherwise it would inherit the waiting time of a paused stream, which may
-        // already exceed the limit for responses.
+        // The first pending response restarts the timer. Otherwise the response would inherit the time that a paused stream has already
+        // waited, and that time may exceed the limit for responses.
         if sends.responses + sends.stream_messages == 0 || (kind == SendKind::Response && sends.responses == 0) {
             sends.since = runtime::now();
         }

@@ -39,7 +39,7 @@ impl ServiceError {
         self.suggest(&format!("run `claviger {arguments}`"))
     }
 
-    /// As [`ServiceError::suggest_command`], for `claviger key update`.
+    /// Like [`ServiceError::suggest_command`], but builds a `claviger key update` command from `change`.
     pub fn suggest_key_update(self, name: &KeyName, change: &UpdateKeyRequest) -> ServiceError {
         let mut flags = key_update_flags(change);
         if change.next_rotation.is_none() {

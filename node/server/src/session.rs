@@ -66,8 +66,8 @@ impl Session {
         Session::with_request_id(self.service.clone(), self.connection.clone(), request_id)
     }
 
-    /// As [`Service::authenticate`], for the session of one request. If the token is refused, the session remembers its credential for
-    /// the audit record.
+    /// Like [`Service::authenticate`], but uses the connection of this session, which serves one request. If the token is refused, the
+    /// session remembers the token's credential for the audit record.
     pub async fn authenticate(&self, presented: PresentedCredential<'_>) -> Result<ClientConnection, Error> {
         self.service.check_token(&self.connection, presented).await.map_err(|failed| {
             let FailedAuthentication { error, credential } = failed;
@@ -91,8 +91,8 @@ impl Session {
     }
 
     /// Writes an audit record for a request that the protocol itself refuses, because the caller is unknown or the request cannot be
-    /// translated. Does nothing if a call of this session has already failed, because that call has its own record. The exception is a
-    /// session in which a denied key was set.
+    /// translated. Does nothing if a call of this session has already failed, because that call has its own record. But if
+    /// `set_denied_key` was called, the record is always written.
     pub async fn audit_refusal_unless_recorded(&self, operation: Option<Operation>, outcome: OutcomeCode) {
         let key = self.denied_key.get();
         if key.is_some() || !self.has_failed_call.load(Ordering::Relaxed) {
@@ -106,7 +106,7 @@ impl Session {
         Ok(self.service.refuse_workload_below_teams_level(self.origin.clone()).caller.clone()?)
     }
 
-    /// As [`Service::resolve_alias`], for this session's caller.
+    /// Calls [`Service::resolve_alias`] for this session's caller.
     pub async fn resolve_alias(&self, name: &AliasName) -> Result<(KeyName, ReadOptions), Error> {
         let caller = self.origin.caller.as_ref().map_err(Clone::clone)?;
         let resolved = self.service.resolve_alias(caller, name, |key| self.set_denied_key(key)).await;
@@ -118,8 +118,8 @@ impl Session {
         self.service.cut_off_time_left().is_some()
     }
 
-    /// Fails on a cut-off node. Call this before a protocol reports that something does not exist, if it concluded that from a successful
-    /// read.
+    /// Fails on a cut-off node. A protocol may conclude from a successful read that something does not exist. It must call this function
+    /// before it reports that to its client.
     pub fn check_absence_is_final(&self) -> Result<(), Error> {
         if self.is_cut_off() { Err(claviger_core::error::UnavailableReason::CutOff.into()) } else { Ok(()) }
     }
@@ -144,7 +144,7 @@ impl Session {
     }
 
     /// Returns the HTTP status of a health check, using Vault's status codes. `query` can add checks for the keys in the HSM and for
-    /// current data. Any value except a plain "no" enables such a check, so that a typo cannot select the weaker check.
+    /// current data. Any value except `false` or `0` enables such a check, so that a typo cannot select the weaker check.
     pub fn http_health_status(&self, query: &str) -> u16 {
         let asks_for = |wanted: &str| {
             let mut values = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));

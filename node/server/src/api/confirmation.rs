@@ -7,7 +7,7 @@ use prost::Message;
 use tonic::Request;
 
 /// Returns None if the request has no signature. A signature that is unreadable or too long becomes empty, and a missing time becomes 0.
-/// Both values are refused if the call needs a confirmation.
+/// A call that needs a confirmation is refused if its signature is empty or its time is 0.
 pub(super) fn from_request<T: Message>(request: &Request<T>) -> Option<Confirmation> {
     let signature = request.metadata().get_bin("claviger-signature-bin")?.to_bytes().ok();
     let time = request.metadata().get("claviger-signature-time").and_then(|time| time.to_str().ok()?.parse().ok());

@@ -32,8 +32,8 @@ const DATA_PLANE: [&str; 7] = [
 const HSM: &str = "claviger.hsm";
 /// Reports the same status as the services that need keys, except that it also fails on a node that is cut off from the cluster.
 const CURRENT: &str = "claviger.current";
-/// A health check name that only `Check` supports. If a signing call is slow, the client checks this name before it treats the node as
-/// unresponsive.
+/// A health check name that reports whether a call is waiting for an HSM signature. Only `Check` supports it. If a signing call is slow,
+/// the client checks this name before it treats the node as unresponsive.
 const WAITS_FOR_HSM: &str = "claviger.hsm.waiting";
 
 /// Which health checks pass.

@@ -39,7 +39,7 @@ pub(super) struct KnownFields {
 }
 
 impl KnownFields {
-    /// `unchecked` lists one message per line. Those messages continue to ignore unknown fields.
+    /// `unchecked` lists one message type per line. Unknown fields in those messages are ignored, not refused.
     pub fn new(descriptors: &FileDescriptorSet, unchecked: &str) -> KnownFields {
         let mut messages = BTreeMap::new();
         for (name, message) in extensible::request_messages(descriptors, unchecked) {

@@ -64,8 +64,8 @@ const FRAME_BYTES: usize = 512;
 /// The audit log's files are named `audit-` and ten digits.
 const FILE_NAME_PREFIX: &str = "audit-";
 const FILE_NUMBER_DIGITS: usize = 10;
-/// A record that is probably unique is compared only with this many of the newest records in a batch when the log looks for a record to
-/// merge it with.
+/// Limits the search for a record to merge with. If a new record is probably unique, it is compared only with this many of the newest
+/// records in the batch.
 const UNIQUE_RECORD_COMPARISONS: usize = 8;
 
 /// Why the audit log cannot be used.
@@ -115,7 +115,7 @@ pub struct AuditLog {
 struct WriterState {
     writer: AuditLogWriter,
     file: Arc<dyn AppendFile>,
-    /// Files that became full and may not be durable yet.
+    /// Files that became full and might not be durable yet.
     unsynced_full_files: Vec<Arc<dyn AppendFile>>,
     file_number: u64,
     bytes: u64,
@@ -287,8 +287,8 @@ impl AuditLog {
 
         let mut state = self.state.lock();
         match &synced {
-            // Remove from the list only the files that were full before the sync, because others may have been written to since. Compare
-            // the files themselves, not their positions, because another sync may have shortened the list.
+            // Remove from the list only the files that were full before the sync. A file that became full later can have unsynced writes.
+            // Compare the files themselves, not their positions, because another sync may have shortened the list.
             Ok(()) => {
                 state.unsynced_full_files.retain(|file| !full.iter().any(|known| Arc::ptr_eq(known, file)));
                 if state.sync_failure.is_none() && self.synced.borrow().is_none_or(|old| old.offset < end.offset) {
@@ -547,7 +547,7 @@ fn parse_file_number(prefix: &str, name: &str) -> Option<u64> {
 
 /// Adds an audit record to a batch. Records that differ only in time are merged into one with a count.
 fn merge_or_push(records: &mut Vec<AuditRecord>, record: AuditRecord) {
-    // Ids and contexts make most records unique. Searching the whole batch for each of them would take quadratic time.
+    // A record with a request id or a context is usually unique. Searching the whole batch for each such record would take quadratic time.
     let is_likely_unique = record.details.request_id.is_some() || record.details.context.is_some();
     let searched = if is_likely_unique { UNIQUE_RECORD_COMPARISONS } else { records.len() };
     match records.iter_mut().rev().take(searched).find(|other| other.can_merge_with(&record)) {

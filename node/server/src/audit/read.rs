@@ -103,8 +103,8 @@ impl AuditLog {
         self.find_first_file_from(0, key)
     }
 
-    /// Returns the file and the position at which the log continues after `after`. This is a later file if the file that `after` points
-    /// to was read to its end, or was removed.
+    /// Returns the file and the position at which the log continues after `after`. If the file that `after` points to was read to its end,
+    /// or was removed, the log continues in a later file.
     pub(crate) fn locate(
         &self,
         mut after: FrameEnd,

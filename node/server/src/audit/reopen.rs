@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 1 << 20;
-/// At startup, the node reads files backwards until it has found this many signed heads. There is always a sync between two heads, so
-/// all earlier files are durable. The size or the number of the files read would not prove that.
+/// At startup, the node reads files from newest to oldest until it has found this many signed heads. There is always a sync between two
+/// heads, so all earlier files are durable. A limit on the size or the number of the files read would not give that guarantee.
 const HEADS_MIN: u64 = 2;
 /// The node also needs the outcomes of its last changes. So it keeps reading backwards until it reaches a long file, or has read this
 /// many files.
@@ -29,7 +29,7 @@ const LONG_FILE_BYTES: u64 = 1 << 20;
 /// The end of the audit log, where writing continues.
 pub struct AuditLogEnd {
     pub file: Arc<dyn AppendFile>,
-    /// Earlier files that a killed process may not have synced.
+    /// Earlier files that might be unsynced, because the process that wrote them may have been killed.
     pub earlier_files: Vec<Arc<dyn AppendFile>>,
     pub file_number: u64,
     pub bytes: u64,

@@ -59,7 +59,7 @@ pub(crate) fn select_old_files(
     let excess = retention.keep_bytes.map_or(0, |bytes| count_files_above_limit(files, bytes));
     let count_max = expired.max(excess).min(count_older_than(retention.keep_days_min));
 
-    // Cut only before a file whose first record is known, because the audit record of the removal must say where the remaining log
+    // The oldest remaining file must have a known first record, because the audit record of the removal must say where the remaining log
     // begins.
     (1..=count_max).rev().find_map(|count| {
         let rest = files[count].start.filter(|start| (2..=head).contains(&start.number))?;
@@ -70,8 +70,8 @@ pub(crate) fn select_old_files(
     })
 }
 
-/// Counts the files that are older than `days`. A file's age is taken from the first record of a later file, because all records in the
-/// file are older than that record. Ignores timestamps that are in the future or that go backwards.
+/// Counts the files that are older than `days`. All records in a file are older than the first record of any later file, so a file is
+/// dated by that later record. Ignores timestamps that are in the future or that go backwards.
 fn count_files_older_than(files: &[LogFile], days: u64, clock: RetentionClock) -> usize {
     let mut count = 0;
     let mut latest = UnixMs(0);

@@ -123,7 +123,8 @@ pub(super) fn read_start_frame(
         reader.begin_next_file().map_err(AuditLogFailed::Broken)?;
     }
 
-    // This read cannot skip a record: even the shortest start frame plus the shortest record is longer than `START_FRAME_BYTES_MAX`.
+    // This read never includes a whole record, so no record is skipped. Even the shortest start frame and the shortest record together are
+    // longer than `START_FRAME_BYTES_MAX`.
     reader.feed(&file.read_at(0, START_FRAME_BYTES_MAX)?, &mut |_| {}).map_err(AuditLogFailed::Broken)?;
     Ok(reader.resume_point())
 }

@@ -126,7 +126,7 @@ async fn sign_and_store_heads_loop(audit: Weak<AuditManager>) {
             runtime::sleep(HEAD_EVERY).await;
         }
 
-        // Calls that ended meanwhile may have left their intents in the ledger.
+        // Calls that ended while this task signed or slept may have left intents in the ledger. The next head removes those intents.
         let has_intents_left =
             is_open && audit.upgrade().is_some_and(|audit| !audit.service.audit_log.resolved_intents.lock().is_empty());
         if signed.is_ok() && !has_intents_left && newest.changed().await.is_err() {

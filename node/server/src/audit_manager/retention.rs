@@ -23,7 +23,7 @@ const HEAD_WAIT_MAX: Duration = Duration::from_secs(10);
 pub(super) struct RemovalState {
     /// The number of removed records that was announced in the newest removal record.
     announced_count: u64,
-    /// The record number of the newest removal record. The value may be higher, but is never lower.
+    /// An upper bound on the record number of the newest removal record.
     announced_by: u64,
     last_failure: String,
 }
@@ -61,8 +61,8 @@ impl AuditManager {
         let clock = RetentionClock { now: reading.now, earliest: reading.earliest_time().min(cluster_time) };
         if let Some(newest) = files.last() {
             log.rotate_file_when_due(newest, retention, clock.earliest).map_err(to_error)?;
-            // A file can be removed only once the next file has a record. A full disk gets few records, so write the refusal totals now
-            // to give the newest file its first record.
+            // To free disk space, old files must be removed, and a file can be removed only once the next file has a record. Few records
+            // are written while the disk is full, so write the refusal totals now to give the newest file its first record.
             if newest.start.is_none() {
                 log.write_refusal_totals();
             }

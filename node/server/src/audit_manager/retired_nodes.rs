@@ -54,7 +54,8 @@ pub(super) async fn adopt_intents_of_retired_nodes_loop(audit: Weak<AuditManager
             }
             Err(why) => {
                 tracing::debug!(%why, "cannot log the audit records of retired nodes yet");
-                // Wait for this node's turn again. Otherwise all members would log these records at once when a majority is back.
+                // Wait for this node's turn again. Otherwise all members would log these records at the same time when the cluster regains
+                // its majority.
                 waited = Duration::ZERO;
             }
         }

@@ -105,8 +105,8 @@ impl SignedJwt<'_> {
     /// Returns the index in `all` of the credential that the JWT matches. On failure, the error holds the index of the closest match,
     /// if there is one.
     ///
-    /// Expiry and denial are ignored here: a JWT must not fall back to a broader credential because its own credential is no longer
-    /// valid.
+    /// This function ignores whether a credential has expired or is denied. Otherwise a JWT whose own credential is no longer valid would
+    /// fall back to a broader credential.
     pub fn select_credential(&self, all: &[&Credential]) -> Result<usize, (Option<usize>, TokenRefused)> {
         let missing: Vec<usize> = all.iter().map(|one| self.count_missing_claims(one)).collect();
         let matching: Vec<usize> = (0..all.len()).filter(|index| missing[*index] == 0).collect();

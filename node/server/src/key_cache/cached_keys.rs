@@ -273,7 +273,7 @@ impl CachedKey {
         Ok(())
     }
 
-    /// As [`CachedKey::load_private_key_without_recording_use`], and records the use.
+    /// Like [`CachedKey::load_private_key_without_recording_use`], but also records the use.
     pub fn load_private_key_and_record_use(
         &self,
         access: &KeyAccess<'_>,

@@ -111,7 +111,7 @@ impl Membership {
     }
 
     /// Refuses a change after which the cluster would stop: a majority of the voters must be reachable, and must answer in time for
-    /// heartbeats. Retries for a few seconds, because a node that has just joined may not have announced its address yet. Returns the
+    /// heartbeats. Retries for a few seconds, because a node that has just joined might not have announced its address yet. Returns the
     /// epoch of the member list that was checked.
     async fn check_majority_reachable_after_change(&self, req: &MemberRoleRequest) -> Result<u64, Error> {
         let member_list = self.service.ledger.member_list().ok_or(UnavailableReason::NotInitialized)?;

@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const TRANSFER_WAIT: Duration = Duration::from_secs(5);
-/// How long a leader transfer waits for up-to-date roles to authorize the caller. A leader whose disk hangs never gets them.
+/// How long a leader transfer waits for the up-to-date roles with which it authorizes the caller. If the leader's disk hangs, the leader
+/// never gets those roles.
 const NEWEST_ROLES_WAIT: Duration = Duration::from_millis(500);
 
 /// The cluster, as seen by the node that is asked.

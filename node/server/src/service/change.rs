@@ -127,8 +127,8 @@ impl Service {
         Err(UnavailableReason::Contended.into())
     }
 
-    /// Waits until the caller is below its limit of concurrent changes. A seal-all never waits, because the certificate that sends it may
-    /// also be sending a flood of changes.
+    /// Waits until the caller is below its limit of concurrent changes. A seal-all never waits, so that it gets through even if a flood of
+    /// changes is being sent with the same certificate.
     async fn admit_change(&self, ctx: &RequestContext) -> Result<Option<Admission>, Error> {
         if ctx.operation() == Operation::SealAll {
             return Ok(None);
@@ -230,7 +230,7 @@ impl Service {
         Ok(self.try_commit_once_with_revision(txn).await?.is_some())
     }
 
-    /// As [`Service::try_commit_once`], with the revision of the change.
+    /// Like [`Service::try_commit_once`], but returns the revision of the change, or None on a conflict.
     pub(crate) async fn try_commit_once_with_revision(&self, txn: Txn) -> Result<Option<Revision>, Error> {
         Ok(match self.propose_and_await_outcome(txn).await? {
             ProposalOutcome::Accepted(revision) => Some(revision),

@@ -91,7 +91,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 /// The `dyn` hides the parts from the compiler. Otherwise the compiler would prove, several times for each handler, that thousands of
-/// nested types are `Send` and `Sync`. That took a quarter of the build time of this crate, and two thirds for `claviger-google`.
+/// nested types are `Send` and `Sync`. Those proofs took a quarter of this crate's build time, and two thirds of `claviger-google`'s.
 pub struct Service(Box<dyn Borrow<ServiceParts> + Send + Sync>);
 
 impl Deref for Service {
@@ -138,7 +138,8 @@ impl Service {
         Service(Box::new(parts))
     }
 
-    /// Refuses an operation that this node cannot serve in its seal state. Call this before waiting for a quorum, which may not exist.
+    /// Refuses an operation that this node cannot serve in its seal state. Call this before waiting for a quorum, because the cluster
+    /// might have no quorum.
     pub(crate) fn check_seal_state_permits_operation(&self, operation: Operation) -> Result<(), Error> {
         check_seal_state_allows(operation, self.current_seal_state())
     }

@@ -231,7 +231,8 @@ impl Service {
         self.authorize_by_newest_or_local_roles::<A>(ctx, ctx.await_read_view(ReadOptions::default()).await)
     }
 
-    /// As [`Service::authorize_with_local_fallback`], for a caller that has already waited for the newest records.
+    /// Like [`Service::authorize_with_local_fallback`], but does not wait. `newest` is the result of an earlier wait for the newest
+    /// records.
     pub(crate) fn authorize_by_newest_or_local_roles<A: Action<On = Cluster>>(
         &self,
         ctx: &RequestContext,

@@ -333,7 +333,7 @@ impl Unsealer {
         Ok(())
     }
 
-    /// Returns the HSM's half of the root key if custodians need it, otherwise None.
+    /// Returns the HSM's half of the root key if the custodians' shares alone cannot open the node. Otherwise returns None.
     ///
     /// # Errors
     /// Fails with `WithoutHsm` or `HsmAway`. Custodians must then offer their shares to another node, or try again later.
@@ -345,7 +345,7 @@ impl Unsealer {
         self.unlock_hsm_half_from_slots(decide::read_slots(view)?, lineage).await
     }
 
-    /// As [`Unsealer::unlock_hsm_half_of_root_if_needed`], for any slots, such as those of a snapshot.
+    /// Like [`Unsealer::unlock_hsm_half_of_root_if_needed`], but uses the given slots, for example the slots of a snapshot.
     pub(crate) async fn unlock_hsm_half_from_slots(
         &self,
         slots: Vec<KeySlot>,

@@ -89,12 +89,12 @@ impl HostedCeremony {
         self.ceremony.progress().id == *id
     }
 
-    /// As [`Ceremony::share_proofs_for_transcript`].
+    /// See [`Ceremony::share_proofs_for_transcript`].
     pub fn presented_shares(&self) -> Vec<PresentedShare> {
         self.ceremony.share_proofs_for_transcript()
     }
 
-    /// As [`Ceremony::accepted_shares_with_proofs`].
+    /// See [`Ceremony::accepted_shares_with_proofs`].
     pub fn shares(&self) -> impl Iterator<Item = (&AcceptedShare, &Share, &PresenceProof)> {
         self.ceremony.accepted_shares_with_proofs()
     }
@@ -383,8 +383,8 @@ impl Unsealer {
         Ok(())
     }
 
-    /// Refuses unless this node may be opened now: the HSM that it needs answers, its audit log matches the head in the ledger, and its
-    /// state is confirmed. The audit log of an open node was checked before.
+    /// Refuses unless this node may be opened now: its HSM answers (if it needs one), its audit log matches the head in the ledger, and
+    /// its state is confirmed. If the node is already open, its audit log is not checked again.
     pub(crate) async fn check_ready_to_open(&self) -> Result<(), Error> {
         self.refuse_on_witness()?;
         if self.is_required_hsm_lost() {

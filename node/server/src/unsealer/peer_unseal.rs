@@ -47,7 +47,7 @@ pub struct PeerUnsealState {
 struct PeerOpening {
     /// When the node was opened, on this node's monotonic clock.
     at: Duration,
-    /// Identifies the peer's process that received the root key. None if the peer may not have received the key.
+    /// Identifies the peer's process that received the root key. None if it is not certain that the peer received the key.
     got: Option<PeerRun>,
 }
 
@@ -66,8 +66,8 @@ impl PeerUnsealState {
         self.pending_request.lock().filter(|(asked, _)| *asked == peer).map(|(_, seal_count)| seal_count)
     }
 
-    /// Notes that a node is given the root key. Call this before the key is sent, because an attacker posing as the node might not answer
-    /// afterwards. As a result, a node that does not receive the key must wait ten minutes, or wait for custodians.
+    /// Notes that a node is given the root key. Call this before the key is sent, because an attacker posing as the node might not confirm
+    /// receipt. As a result, the attempt counts even if the key never arrives, and the node must then wait ten minutes or for custodians.
     pub fn record_root_sent(&self, node: NodeId, now: Duration) {
         self.opened.lock().insert(node, PeerOpening { at: now, got: None });
     }

@@ -134,7 +134,8 @@ impl Unsealer {
         self.create_or_reuse_pending_mandate(state, opener, req)
     }
 
-    /// As [`Unsealer::begin_recovery`], but only to rehearse the restore of a snapshot. Refused if any node of its cluster is reachable.
+    /// Like [`Unsealer::begin_recovery`], but only rehearses the restore of a snapshot. Refused if any node of the snapshot's cluster is
+    /// reachable.
     async fn begin_restore_rehearsal(&self, ctx: &RequestContext) -> Result<RecoveryStatus, Error> {
         let opener = self.authorize_mandate_request(ctx)?;
         let restored = self.restored_snapshot().ok_or(InvalidRequest::FailedPrecondition(NOTHING_TO_REHEARSE))?;

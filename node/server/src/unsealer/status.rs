@@ -49,7 +49,7 @@ pub struct SealStatus {
     pub required_hsm_probe_time: Option<std::time::Duration>,
     /// The node's certificates and CAs, each with the name of its setting.
     pub certificates: Vec<(&'static str, ValidityPeriod)>,
-    /// Empty for a caller who may not list identities.
+    /// Empty for a caller who is not allowed to list identities.
     pub caller_certificates: BTreeMap<String, ValidityPeriod>,
     /// None for a caller without a cluster role.
     pub disk_usage: Option<DiskUsage>,

@@ -190,8 +190,8 @@ impl Unsealer {
         self.service.seal.seal().wait_until_wiped()
     }
 
-    /// As [`Unsealer::end_ceremony_and_seal_on_request`], for this node instead of the whole region. `again` is true if an operator
-    /// sealed the node before and it is still sealed. In that case the running ceremony continues.
+    /// Like [`Unsealer::end_ceremony_and_seal_on_request`], but used when only this node is sealed, not the whole region. `again` is true
+    /// if an operator has sealed the node before. If the node is still sealed in that case, the running ceremony continues.
     pub(crate) fn seal_this_node_only(&self, again: bool) -> impl Future<Output = ()> + Send + 'static {
         let earlier_seal = {
             // Opening the node takes the same lock, so the node cannot open during this check.
@@ -210,8 +210,8 @@ impl Unsealer {
         }
     }
 
-    /// As [`Unsealer::end_ceremony_and_seal_on_request`]. `alone` holds the time of the seal if only this node is sealed, not the whole
-    /// region.
+    /// Implements [`Unsealer::end_ceremony_and_seal_on_request`]. `alone` holds the time of the seal if only this node is sealed, not the
+    /// whole region.
     fn end_ceremony_and_seal(&self, alone: Option<Duration>) -> impl Future<Output = ()> + Send + 'static {
         *self.ceremony.lock() = None;
         self.pending_transfer.lock().clear();

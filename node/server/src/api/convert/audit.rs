@@ -25,8 +25,8 @@ const REPEATS_HEADER: &str = "claviger-repeats";
 /// Maximum number of repeated records in one message. This keeps the message far below 4 MiB.
 const REPEATS_IN_MESSAGE_MAX: usize = 16_384;
 
-/// Pairs of operations: a search for the first also finds the second. The server adds the second operation to the search, because the
-/// command line must not send it to a node of version 0.2.0.
+/// Pairs of operations: a search for the first also finds the second. The server adds the second operation to the search. The CLI cannot
+/// add it, because the CLI must not send that operation to a node of version 0.2.0.
 const ALSO_FOUND: [(Operation, Operation); 9] = [
     (Operation::RotateKey, Operation::ForceRotateKey),
     (Operation::SignVersion, Operation::SignWithOptions),

@@ -89,7 +89,7 @@ fn parse_page_token<const N: usize>(token: &[u8]) -> ConvertResult<Option<[u8; N
     parse_fixed_length_bytes(token, BAD_PAGE_TOKEN).map(Some)
 }
 
-/// As [`parse_page_token`], for a token that holds an encoded cursor.
+/// Like [`parse_page_token`], but parses a token that holds an encoded cursor.
 fn parse_page_cursor<T: Canonical>(token: &[u8]) -> ConvertResult<Option<T>> {
     if token.is_empty() {
         return Ok(None);

@@ -158,7 +158,8 @@ impl Summaries {
         let disk = self.disk.clone();
         let bytes = file::encode_summary(&header, &sections, key);
 
-        // Remove the old summary first, because another user may own it. If a search has it open, it is emptied instead of removed.
+        // Remove the old summary first, because another OS user may own the file. If a search has the file open, the removal fails, and
+        // the file is truncated below instead.
         self.remove(number);
         let write = move || {
             let summary = disk.open_file(&summary_name(number))?;
@@ -167,7 +168,7 @@ impl Summaries {
         Ok(runtime::run_blocking(write).await?)
     }
 
-    /// Ignores failures, because the summary may not exist. If a summary outlives its audit file, the next start removes it.
+    /// Ignores failures, because the summary might not exist. If a summary outlives its audit file, the next start removes the summary.
     pub(super) fn remove(&self, number: u64) {
         if let Err(why) = self.disk.remove_file(&summary_name(number)) {
             tracing::debug!(%why, file = summary_name(number), "a summary was not removed");

@@ -25,7 +25,7 @@ pub struct SetRoleRequest {
 
 pub struct DeleteRoleRequest {
     pub grantee: Grantee,
-    /// As in [`SetRoleRequest`]. If this is set, the rights `reencrypt` and `administer` are kept.
+    /// Works as in [`SetRoleRequest`]. If this field is set, the deletion does not remove the rights `reencrypt` and `administer`.
     pub expected: Option<Revision>,
     pub idempotency_key: OptionalIdempotencyKey,
 }
@@ -60,8 +60,8 @@ impl Service {
 
         let (_, revision) = self
             .commit_change::<SetRole, ()>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
-                // Custodians may not read roles. So they may not set `expected` either, because they could use it to probe the revision
-                // of a role.
+                // Custodians are not allowed to read roles. So they are not allowed to set `expected` either, because they could use it to
+                // probe the revision of a role.
                 if expected.is_some() && !permit.has_role(RoleKind::Administrator) {
                     return Err(Error::Denied);
                 }

@@ -150,8 +150,8 @@ impl Service {
             self.metrics.count_responses(operation, outcome, 1);
         }
 
-        // Any program can cause this record, so it must not use up the disk reserve. Remove the operation, because records without an
-        // operation are only counted.
+        // Any program can cause this record, so the record must not use up the disk reserve. While the reserve is in use, a record without
+        // an operation is counted instead of written. So remove the operation.
         if self.audit_log.is_reserve_in_use() {
             record.operation = None;
         }

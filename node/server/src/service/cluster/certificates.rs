@@ -7,8 +7,8 @@ use claviger_core::spiffe::SpiffeId;
 use claviger_core::time::{DAY_MS, UnixMs};
 use std::collections::BTreeMap;
 
-/// A certificate with a lifetime below this limit counts as short-lived. `doctor` warns 60 days before an expiry, which is more than a
-/// sixth of such a lifetime.
+/// A certificate with a lifetime below this limit counts as short-lived. For such a certificate, `doctor`'s warning period (the last 60
+/// days before expiry) would be more than a sixth of the lifetime.
 const SHORT_LIFETIME_MS: u64 = 6 * 60 * DAY_MS;
 const CALLERS_MAX: usize = 1_024;
 
@@ -41,8 +41,8 @@ pub(crate) struct CertificateStatus {
 }
 
 impl Service {
-    /// Fails if the certificate in `tls.clients` has expired, unless the certificate for tokens or KMIP is still valid. In that case the
-    /// node stays healthy, because a failed health check would also turn away the token and KMIP callers.
+    /// Fails if the certificate in `tls.clients` has expired. The check still passes if the certificate for tokens or for KMIP is valid,
+    /// because a failed health check would also turn away the token and KMIP callers.
     pub(super) fn check_server_certificate(&self) -> Result<(), UnavailableReason> {
         let has_other = || ["tls.tokens", "tls.kmip"].iter().any(|setting| self.has_expired(setting) == Some(false));
         if self.has_expired("tls.clients") == Some(true) && !has_other() {
@@ -68,7 +68,8 @@ impl Service {
     pub fn note_caller_certificate(&self, certificate: &LeafCertificate) {
         let period = ValidityPeriod::of(certificate);
         let [uri] = &certificate.uris[..] else { return };
-        // Custodians' certificates are noted too, because a cluster's first ceremony happens before any audit record holds their expiry.
+        // Note short-lived certificates, and also custodians' certificates. At a cluster's first ceremony, no audit record holds the
+        // expiry of a custodian's certificate yet.
         let is_needed = period.lifetime_ms() < SHORT_LIFETIME_MS || uri.contains("/claviger/custodian/");
         if !is_needed || !matches!(uri.parse(), Ok(SpiffeId::Claviger(_))) {
             return;

@@ -22,7 +22,8 @@ use tokio::sync::Notify;
 /// Time without a leader after which the leader counts as lost. Members confirm their leader twice per second, and report that to each
 /// other.
 const LEADER_LOST_AFTER: Duration = Duration::from_millis(1_500);
-/// A call keeps waiting for this long after the last confirmed round, because the node may be about to notice that it is cut off.
+/// A call that finds no quorum keeps waiting until this long after the last confirmed read index round began. The node may be about to
+/// notice that it is cut off, and can then answer the call.
 const DETECTION_TIME_MAX: Duration = Duration::from_secs(6);
 
 #[derive(Default)]
@@ -99,7 +100,7 @@ impl Service {
         end.checked_sub(self.boottime() + READ_VIEW_AGE_MAX)
     }
 
-    /// As [`Service::await_freshness`], for a use of a key: a cut-off node answers from its own records.
+    /// Like [`Service::await_freshness`], but a cut-off node answers from its own records. This is for calls that use a key.
     pub(in crate::service) async fn await_freshness_unless_cut_off(
         &self,
         read: ReadOptions,

@@ -101,8 +101,8 @@ impl ClusterProbe {
         failure.is_none()
     }
 
-    /// Waits for a read index that is still fresh once the log is applied up to it. On a slow disk it can be too old by then, so the
-    /// probe asks again, as a call does.
+    /// Gets a read index, and waits until the log is applied up to it. On a slow disk the read index can be too old by then. In that case
+    /// the probe asks for a new read index, as a call would.
     async fn read_fresh_state(&self) -> Result<(), LedgerUnavailable> {
         let deadline = runtime::now() + READ_VIEW_AGE_MAX + 2 * self.ledger.slow_disk_allowance();
         while !deadline.remaining().is_zero() {

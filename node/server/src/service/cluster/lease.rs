@@ -1,4 +1,4 @@
-//! Maintains this learner's lease for the rule `serve_cut_off`, and finds lease holders that may not have applied a change yet.
+//! Maintains this learner's lease for the rule `serve_cut_off`, and finds lease holders that might not have applied a change yet.
 
 use crate::service::{ReadOptions, Service};
 use claviger_core::cluster::member_list::MemberRole;
@@ -157,8 +157,8 @@ impl Service {
         };
         drop(read_view);
 
-        // Shorten the held lease before proposing. The new lease may replace a longer one, even if this node never learns the outcome of
-        // the proposal.
+        // Before proposing, shorten the held lease to the new lease's duration. The ledger may replace the held lease with the shorter new
+        // lease even if this node never learns the outcome of the proposal.
         if let Some(held) = &mut self.lease.state.lock().held {
             held.serve_cut_off = held.serve_cut_off.min(serve_cut_off);
         }

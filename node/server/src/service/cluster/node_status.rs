@@ -53,8 +53,8 @@ impl NodeStatusView {
 
     /// Returns true if the node answers and can take part in Raft. A voter with a wiped disk answers, but cannot vote.
     pub(crate) fn is_reachable_and_not_wiped(&self) -> bool {
-        // A node that has just joined is not wiped. It can be recognized by its term, which is above 0 once the node has heard from a
-        // leader.
+        // A node that has just joined reports the same seal state as a wiped node. The term tells them apart: a new node's term is above 0
+        // once the node has heard from a leader.
         let wiped = |report: &peer::StatusResponse| {
             report.seal() == peer::PeerSeal::Unfounded && (self.votes == Some(true) || report.term == 0)
         };

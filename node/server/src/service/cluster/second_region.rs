@@ -65,8 +65,8 @@ impl Service {
 }
 
 /// Chooses the members that count as far, that is, as part of the second region. A learner is far unless it is known to share a location
-/// with a voter. If no learner is far, one location may hold a majority of the voters and so commit changes alone. In that case, the
-/// members that are known to be outside that location are far.
+/// with a voter. If no learner is far, this looks for a location that holds a majority of the voters, and so can commit changes alone.
+/// If there is such a location, the members that are known to be outside it are far.
 fn choose_far_members(members: &[PlacedMember]) -> Vec<NodeId> {
     let voters = || members.iter().filter(|member| member.votes);
     let count_voters_beside = |member: &PlacedMember| {

@@ -145,8 +145,8 @@ impl Service {
                     let computed = Box::pin(turns).await;
                     items = computed.items;
 
-                    // The workers may take longer than a read view stays valid. Their answers are still valid for the last read view,
-                    // provided that no record they depend on has changed.
+                    // The first read view can expire while the workers run. Their answers are also valid for a current read view, provided
+                    // that none of the records that the answers depend on has changed.
                     read_view = self.current_read_view(computed.limit);
                     if self.versions_of_rights_and_key_records::<A, U>(ctx, &read_view, &items)? != before {
                         continue;

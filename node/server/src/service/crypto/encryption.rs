@@ -53,7 +53,7 @@ pub struct ReEncryptRequest {
     pub context: EncryptionContext,
     /// The key for the new ciphertext, if it differs from the source key.
     pub destination: Option<KeyName>,
-    /// As [`EncryptRequest::version`].
+    /// The key version for the new ciphertext. It works like [`EncryptRequest::version`].
     pub new_version: u32,
     /// The context for the new ciphertext, if it differs from the old context.
     pub new_context: Option<EncryptionContext>,
@@ -224,7 +224,7 @@ impl Service {
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
-    /// As [`Service::encrypt`], with a choice of the hash for RSA keys.
+    /// Like [`Service::encrypt`], but lets you choose the OAEP hash for RSA keys.
     pub async fn encrypt_with_oaep(
         &self,
         ctx: &RequestContext,
@@ -235,7 +235,7 @@ impl Service {
         self.run_key_operation(ctx, req.read, move |access| req.execute_with_oaep(access, oaep)).await
     }
 
-    /// As [`Service::decrypt`], with a choice of the hash for RSA keys.
+    /// Like [`Service::decrypt`], but lets you choose the OAEP hash for RSA keys.
     pub async fn decrypt_with_oaep(
         &self,
         ctx: &RequestContext,
@@ -246,7 +246,7 @@ impl Service {
         self.run_key_operation(ctx, req.read, move |access| req.execute_with_oaep(access, oaep)).await
     }
 
-    /// As [`Service::re_encrypt`], with a choice of the hash for RSA keys.
+    /// Like [`Service::re_encrypt`], but lets you choose the OAEP hashes for RSA keys.
     pub async fn re_encrypt_with_oaep(
         &self,
         ctx: &RequestContext,

@@ -142,7 +142,8 @@ impl Service {
     }
 
     async fn await_message_keys(self: Arc<Self>, caller: Caller, group: ItemGroup) -> ItemGroup {
-        // Use a separate task: other calls may wait for the same key, and a stream is not polled while its caller does not read.
+        // Fetch in a separate task, because a stream is not polled while its caller does not read. A fetch inside the stream would then
+        // stall, along with other calls that wait for the same key.
         let service = self.clone();
         let hsm_keys = group.hsm_keys.clone();
         let wait = self.config.request_wait.min(DERIVATION_WAIT);
@@ -261,8 +262,8 @@ struct Arrival {
 }
 
 impl Arrival {
-    /// Makes the checks that need no read view, before the item waits for a quorum that may not exist. The seal state
-    /// is checked again with the read view.
+    /// Makes the checks that need no read view. They run before the item waits for a quorum, because the cluster might have no quorum. The
+    /// seal state is checked again with the read view.
     fn precheck_item(&self, ctx: &RequestContext, req: &PipelineRequest) -> Result<(), Error> {
         ctx.authenticated()?;
         if let Some(error) = req.parse_error() {

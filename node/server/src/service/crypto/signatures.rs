@@ -139,7 +139,7 @@ impl Service {
         });
 
         match verified.await {
-            // A cut-off node may not know the newest primary version, so the signature may still be valid.
+            // The newest primary version might be unknown to a cut-off node, so the signature could still be valid.
             Err(Error::InvalidRequest(InvalidRequest::BadSignature))
                 if !names_version && self.cut_off_time_left().is_some() =>
             {

@@ -45,8 +45,8 @@ impl Service {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Answers each request in `keys` with a message key or an error. If some of the errors were not caused by a bad ciphertext, returns
-    /// one of those errors.
+    /// Stores a message key or an error for each request in `keys`. Returns one of the `Unavailable` errors, if there are any. An error
+    /// that a bad ciphertext caused is stored but not returned.
     pub(in crate::service) async fn fetch_message_keys(
         &self,
         caller: &Caller,

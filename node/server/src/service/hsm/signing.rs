@@ -19,7 +19,8 @@ use tracing::Instrument;
 const WAITING_CALLS: CallsMax = CallsMax { per_key: 48, per_id: 56, node: 64 };
 /// Longest wait for an HSM signature, unless the caller's deadline is shorter.
 const CALLER_WAIT_MAX: Duration = Duration::from_secs(60);
-/// Shortest wait for an HSM signature. If the deadline is short, it is better to keep waiting than to reserve time for sending an error.
+/// Shortest wait for an HSM signature. Normally the wait ends before the caller's deadline, to leave time for sending an error. With a
+/// short deadline, that time is better spent waiting for the HSM.
 const CALLER_WAIT_MIN: Duration = Duration::from_millis(1_500);
 /// The same failure is logged only this often. A broken HSM fails every call, and would otherwise flood the log.
 const LOG_FAILURE_EVERY: Duration = Duration::from_secs(10);
@@ -77,7 +78,7 @@ impl Service {
     }
 
     /// The caller's right and the key's state must be checked first. If that check becomes too old while the HSM signs, this function
-    /// awaits `check_again`, and also returns its output.
+    /// awaits `check_again`, and returns the output of `check_again` with the signature.
     pub(in crate::service) async fn sign_in_hsm<T>(
         &self,
         ctx: &RequestContext,

@@ -69,7 +69,7 @@ pub(in crate::service) struct PendingChange<'a, D> {
     pub decide: D,
 }
 
-/// A guard that deletes a new object on drop, unless a version may use the object. This also cleans up if the caller disconnects.
+/// A guard that deletes a new object on drop, unless a key version might be using the object. It also cleans up if the caller disconnects.
 struct NewObject<'a> {
     service: Weak<Service>,
     signer: &'a dyn HsmSigner,
@@ -228,8 +228,9 @@ impl Service {
             // Message keys depend on their version's number. So an object that was first attached under a wrong number may be attached
             // again, to the lost version that it belongs to.
             let may_renumber = wanted.algorithm == Algorithm::Aes256Gcm && wanted.version.is_some();
-            // With a sample, skip this check. The decision refuses the sample if an existing version can decrypt it. If no version can,
-            // then any other version that uses the object was attached by mistake.
+            // If the request has a sample ciphertext, skip the check that the object is unused. The decision refuses the request if an
+            // existing version can decrypt the sample. If no version can, then any other version that uses the object was attached by
+            // mistake.
             if wanted.sample.is_none() {
                 self.check_object_unused(&tested.key, may_renumber.then_some(&name)).await?;
             }
@@ -441,8 +442,8 @@ impl Service {
     }
 }
 
-/// Tells the members that a key is being generated while `work` runs. A device may not answer probes during that time, and members that
-/// require their HSM must not mistake this for an outage.
+/// While `work` runs, tells the members that a key is being generated. A device might stop answering probes during that time, and members
+/// that require their HSM must not mistake this for an outage.
 async fn announce_generation_during<T>(work: impl Future<Output = T>, service: Weak<Service>) -> T {
     let announce = async {
         let request = peer::RootRequest { step: Some(root_request::Step::HsmGenerates(peer::HsmGenerates {})) };

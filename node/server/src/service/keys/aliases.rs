@@ -160,7 +160,7 @@ impl Service {
         let covers_name = visible.is_ok_and(|all| all.iter().any(|keys| keys.matches_text(name.alias.as_str())));
         match (same_name, covers_name) {
             (_, true) if is_hidden => Err(Error::Denied),
-            // The following call looks up the key with that name, and reports if the key is absent or access is denied.
+            // Treat the name as a key's name. The call that uses the key looks it up, and fails if the key is absent or access is denied.
             (Some(key), _) => Ok((key, read)),
             (None, true) => Err(InvalidRequest::NotFound.into()),
             (None, false) => Err(Error::Denied),

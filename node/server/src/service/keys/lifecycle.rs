@@ -292,8 +292,8 @@ impl Service {
         self.inspect_key_locally(caller, name, |key| key.is_imported() || key.algorithm.is_transit()) == Ok(true)
     }
 
-    /// Returns None if the key is absent or hidden from the caller. This function authorizes nothing, so it uses this node's local
-    /// records if they have the key.
+    /// Returns None if the key is absent or hidden from the caller. This function authorizes nothing, so it skips the read index if this
+    /// node's local records have the key.
     pub async fn inspect_key<T>(
         &self,
         ctx: &RequestContext,
@@ -336,8 +336,8 @@ impl Service {
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
         let list = decide::list_keys(&txn_ctx, &permit, req.after, req.limit)?;
 
-        // A signing key whose next version is published has no record of a waiting rotation. Its rotation simply stays due, so check for
-        // that.
+        // When a signing key's next version is already published, no record says that its rotation is waiting. The rotation simply stays
+        // due. So also look for keys whose rotation is due but waits for a backup.
         let is_held_back = |key: &KeyRecord| {
             key.is_rotation_due(txn_ctx.now)
                 && decide::check_next_version_is_safe(&txn_ctx, key) == Err(decide::WAITS_FOR_BACKUP)

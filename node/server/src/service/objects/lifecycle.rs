@@ -39,7 +39,7 @@ impl ReplayableResult for ObjectRecord {
 impl Service {
     /// Chooses the tenant for a protocol that has no tenants. If the caller has rights to objects in only one tenant, chooses that
     /// tenant. If there are several, `named` selects one. If `named` matches no tenant, it is ignored, because many clients always have
-    /// to send a name. This function authorizes nothing, so it uses this node's local records if they give an answer.
+    /// to send a name. This function authorizes nothing, so it skips the read index if this node's local records give an answer.
     pub async fn choose_object_tenant(&self, ctx: &RequestContext, named: Option<&str>) -> Result<Segment, Error> {
         self.check_seal_state_permits_operation(ctx.operation())?;
 
@@ -248,8 +248,8 @@ impl Service {
         self.read_object(ctx, path, ReadOptions::default()).await
     }
 
-    /// As [`Service::get_object`], with the SHA-256 of the material. The digest is None if the object is destroyed, or if the digest
-    /// would reveal too much to a caller who may not export the object.
+    /// Like [`Service::get_object`], but also returns the SHA-256 of the material. The digest is None if the object is destroyed. It is
+    /// also None if the caller lacks the right to export the object and the digest would reveal too much.
     pub async fn get_object_with_digest(
         &self,
         ctx: &RequestContext,

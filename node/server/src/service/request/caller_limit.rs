@@ -200,8 +200,8 @@ impl Service {
         Ok((admission, self.current_read_view(limit)))
     }
 
-    /// As [`Service::admit_long_call_with_read_view`], with a linearizable read view. If there is no quorum, falls back to this node's
-    /// local records.
+    /// Like [`Service::admit_long_call_with_read_view`], but always asks for a linearizable read view. If there is no quorum, falls back
+    /// to this node's local records.
     pub(crate) async fn admit_long_call_with_local_fallback(
         &self,
         ctx: &RequestContext,

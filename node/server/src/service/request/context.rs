@@ -28,8 +28,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A call is answered this long before the caller's deadline, so that the caller receives the reason. The margin is at
-/// most half of the caller's timeout. Our own client stops waiting 100 ms before the deadline that it sends.
+/// A call stops waiting this long before the caller's deadline, so that the caller still receives the reason for the failure. The margin
+/// is at most half of the caller's timeout. Our own client stops waiting 100 ms before the deadline that it sends.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(300);
 
 /// A request that has no answer yet. If it is dropped (the caller left, or its deadline passed), it is audited with the outcome
@@ -154,7 +154,7 @@ impl<T> PendingResponse<T> {
 /// The last check before an answer is sent. Nothing may be awaited after it.
 pub(crate) struct FinalCheck {
     now: Duration,
-    /// Set if the answer may not be sent.
+    /// Set if the answer must not be sent.
     pub stale_reason: Option<UnavailableReason>,
 }
 
@@ -168,7 +168,7 @@ impl Service {
         self.begin_request(CallOrigin::new(leaf_der, None).into(), operation)
     }
 
-    /// As [`Service::begin_request_for_certificate`], with the caller's address for the audit log.
+    /// Like [`Service::begin_request_for_certificate`], but also stores the caller's address for the audit log.
     pub fn begin_request_from_address(
         self: &Arc<Self>,
         leaf_der: Option<&[u8]>,
@@ -342,7 +342,7 @@ impl RequestContext {
     }
 
     /// Refuses unauthenticated callers. Refuses every request except sealing if the audit log cannot be written. While only the disk
-    /// reserve is free, also refuses the calls that may not use it.
+    /// reserve is free, also refuses the calls that are not allowed to use the reserve.
     pub fn authenticated(&self) -> Result<&RequestContext, Error> {
         let caller = self.caller()?;
 
@@ -458,7 +458,7 @@ impl RequestContext {
         self.state.lock().bind_to_read_view(read_view);
     }
 
-    /// As [`RequestContext::bind_answer_to_read_view`], and also records the key versions that produced the answer.
+    /// Like [`RequestContext::bind_answer_to_read_view`], but also records the key versions that produced the answer.
     pub(in crate::service) fn bind_output_to_read_view(&self, read_view: &ReadView, versions: UsedVersions) {
         let mut state = self.state.lock();
         state.bind_to_read_view(read_view);

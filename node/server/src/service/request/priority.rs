@@ -9,7 +9,7 @@ pub enum Priority {
     /// A workload without grants, or a denied certificate. A sealed node cannot read grants, so it puts every workload in this class.
     NoRights,
     /// Callers with rights. Claviger's own identities are in this class even without rights, because an issuer's refresher needs no
-    /// rights, and a service mesh cannot issue certificates with such names.
+    /// rights. This is safe, because a service mesh cannot issue certificates for those identities.
     Normal,
     /// Callers with a cluster role. They must be able to seal and open the node during a flood of requests.
     ClusterRole,

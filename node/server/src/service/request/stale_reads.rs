@@ -9,8 +9,8 @@ use claviger_core::mutation;
 use claviger_core::name::KeyName;
 use claviger_core::policy::Operation;
 
-/// Returns true if the operation may use stale records. `GetKey` may not, because tools read a key's state and then write it back.
-/// `ReEncrypt` may not, because its callers rely on getting the newest version, and then retire the older versions. `GetObject` reads
+/// Returns true if the operation may use stale records. `GetKey` must not, because tools read a key's state and then write it back.
+/// `ReEncrypt` must not, because its callers rely on getting the newest version, and then retire the older versions. `GetObject` reads
 /// stale records only in [`Service::get_object_before_use`].
 pub(crate) fn may_read_stale(operation: Operation) -> bool {
     use Operation::*;
@@ -42,8 +42,8 @@ pub(in crate::service) struct ReadAttempts {
 
 impl ReadAttempts {
     pub(in crate::service) fn new(ctx: &RequestContext, requested: ReadOptions) -> Self {
-        // If the request itself asks for a stale read, do not repeat it after a refusal. The AWS API asks for one after it has resolved
-        // an alias with a read index, so its view is already fresh.
+        // If the request itself asks for a stale read, do not repeat the request after a refusal. The AWS API asks for a stale read after
+        // it has resolved an alias with a read index, so the records are already fresh.
         ReadAttempts { requested, allow_stale_ms: if requested.allow_stale_ms == 0 { ctx.allow_stale_ms } else { 0 } }
     }
 
@@ -64,8 +64,8 @@ impl ReadAttempts {
 }
 
 impl Service {
-    /// Waits until this node's records are current, if their primary version is not `version`, the version that the request expects to
-    /// encrypt with. This keeps a stale read from missing a rotation. Does nothing if `version` is 0.
+    /// `version` is the version that the request expects to encrypt with. If the key's primary version on this node differs, waits until
+    /// this node's records are current. This keeps a stale read from missing a rotation. Does nothing if `version` is 0.
     pub async fn await_primary_version(&self, ctx: &RequestContext, name: &KeyName, version: u32) -> Result<(), Error> {
         if ctx.allow_stale_ms == 0 || version == 0 {
             return Ok(());

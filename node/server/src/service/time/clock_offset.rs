@@ -18,8 +18,8 @@ impl Service {
         self.metrics.set_clock_offset_ms(choose_median_offset(offsets.into_iter().flatten().collect()));
     }
 
-    /// Returns the offset from the peer's clock, which is positive if this node is ahead. Any time between the start and the end of the
-    /// call counts as no offset, so a slow answer does not distort the result.
+    /// Returns the offset from the peer's clock, which is positive if this node is ahead. The offset is 0 if the peer reports any time
+    /// between the start and the end of the call, so a slow answer does not distort the result.
     async fn measure_clock_offset_ms(&self, peer: NodeId) -> Option<i64> {
         let before = self.env.clock.now();
         let (_, report): (_, StatusResponse) =

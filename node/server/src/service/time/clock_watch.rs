@@ -18,7 +18,8 @@ const SETTLED_AFTER: Duration = Duration::from_secs(600);
 /// The key of the [`StoredJump`] in [`Space::Node`].
 const JUMP_KEY: &[u8] = b"clock-leap";
 const FORMAT: u16 = 1;
-/// How often the age of a jump is stored. So a restart extends the time in which the clock is distrusted by up to this interval.
+/// How often the age of a jump is stored. A restart loses the age gained since the last store, so the clock stays distrusted for up to
+/// this much longer.
 const STORE_EVERY: Duration = Duration::from_secs(60);
 
 pub(crate) struct ClockWatch {
@@ -90,7 +91,7 @@ pub(crate) struct ClockReading {
 }
 
 impl ClockReading {
-    /// Returns the earlier of two times: the wall clock, and the wall clock without its jumps. By both, the returned time has passed.
+    /// Returns the earlier of two times: the wall clock, and the wall clock without its jumps. So both clocks have reached the result.
     pub(crate) fn earliest_time(&self) -> UnixMs {
         self.now.min(self.without_jumps)
     }

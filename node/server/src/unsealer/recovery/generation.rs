@@ -26,8 +26,8 @@ impl Unsealer {
         self.check_no_recovery_blocker(&self.service.ledger.config_chain(), None, &mandate.stay).await
     }
 
-    /// Refuses if this node could not be opened once its generation has begun, because beginning a generation cannot be undone. Applies
-    /// the whole log first.
+    /// Refuses if this node would be unable to open after its generation has begun. This is checked in advance, because beginning a
+    /// generation cannot be undone. Applies the whole log first.
     async fn check_openable_after_recovery(&self) -> Result<(), Error> {
         self.service.ledger.wait_for_read_index(BEGIN_WAIT).await.map_err(crate::service::to_unavailable_error)?;
         if !self.service.ledger.is_state_trusted() {

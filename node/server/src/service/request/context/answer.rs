@@ -78,7 +78,7 @@ impl RequestContext {
         Audited { answer, recorded_outcome: outcome, is_cut_off }
     }
 
-    /// As [`RequestContext::audit_answer`], with an error message that names the caller or the key.
+    /// Like [`RequestContext::audit_answer`], but can add an error message that names the caller or the key.
     pub async fn finish<T>(self, answer: Result<T, Error>) -> Result<T, ServiceError> {
         let answer = answer.map_err(|error| match error {
             Error::Unavailable(reason) => self.service.name_expired_peer_certificate(reason).into(),

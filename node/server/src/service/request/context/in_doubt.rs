@@ -14,8 +14,8 @@ use std::time::Duration;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 impl RequestContext {
-    /// Waits in the background for the outcome of the transaction, and writes the `ok` audit record if it is accepted. Otherwise that
-    /// record would be written only at the node's next start, which may be months away.
+    /// Waits in the background for the outcome of the transaction, and writes the `ok` audit record if the transaction is accepted.
+    /// Without this task, the record would be written only at the node's next start, which may be months away.
     pub(super) fn follow_in_doubt_txn(&self, txn: TxnId) {
         let records = self.build_records_of_accepted_change();
         let last_chance = self.service.ledger.view().applied_position().txn_count + OUTCOME_RETENTION_TXNS;

@@ -52,7 +52,8 @@ impl RequestContext {
             );
         }
 
-        // A node that is sealed or has no quorum refuses a change before it checks the caller's rights.
+        // A node that is sealed or has no quorum refuses a change before it checks the caller's rights. So any caller can cause such a
+        // refusal, and it gets no detail records.
         let was_not_tried = matches!(outcome, OutcomeCode::Unavailable(_)) && state.proposed.is_none();
         if state.details.len() > 1 && !is_denied && !was_not_tried {
             records.splice(0..0, self.build_detail_records(&state, outcome));
