@@ -214,7 +214,8 @@ impl StateHashes {
         self.shared.add(&[&[1], key, &version.to_be_bytes(), &digest.0].concat());
     }
 
-    /// Adds a tombstone, a collection's version or an outcome without decoding it, because it may name a table of a later release.
+    /// Adds a tombstone, a collection's version or a transaction's outcome. The entry is not decoded, because it may refer to a table that
+    /// only a later release knows.
     pub fn add_unknown_entry(&mut self, key: &[u8], value: &[u8]) -> Result<(), Malformed> {
         let element_kind = match key.first() {
             Some(&TOMBSTONE) => 2,

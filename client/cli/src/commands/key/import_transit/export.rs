@@ -67,7 +67,7 @@ pub async fn export_and_check(server: &OldServer, plan: &KeyPlan, old: &OldKey) 
                 Ok(false) => {
                     let path = route.path();
                     return Err(KeyError::Skipped(format!(
-                        "version {version} has an unknown format: a test of `{path}` failed here"
+                        "version {version} has an unknown format: with the exported key, `{path}` gives a different result than on the old server"
                     )));
                 }
                 // If the token forbids the test, import the key untested, unless its type is `hmac`. Vault before 1.14 exports the wrong
