@@ -318,7 +318,7 @@ fn find_blocker_for_lone_survivor(
 
 /// The checks for a recovery in which other members stay. Those members are expected to answer, so a majority of answers does not block
 /// the recovery. Instead, before custodians sign, the recovery is blocked if a staying member does not answer, or if any other member
-/// answers. It is also blocked if a staying member still has a leader, or knows more than this node.
+/// except a witness answers. It is also blocked if a staying member still has a leader, or knows more than this node.
 fn find_blocker_with_staying_nodes(
     candidate: &RecoveryCandidate<'_>,
     reports: &[ClusterStateReport],

@@ -8,7 +8,7 @@ use std::fmt;
 /// What was lost, and which node knew of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskRollback {
-    /// The peer that detected the rollback, or `None` if the disk's own watermark revealed the loss.
+    /// The peer that reported what the disk held earlier, or `None` if the disk's own watermark revealed the loss.
     pub known_by: Option<NodeId>,
     pub lost: RollbackLoss,
 }

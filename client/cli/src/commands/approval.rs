@@ -78,8 +78,8 @@ Examples:
   claviger approval policy --approvals 2 --operation CreateJoinTicket --without CreateCredential
   claviger approval policy --none";
 
-/// Operations that stay in the approval policy even if a policy change omits them. Feature level 7 adds them to the policy, and older
-/// scripts do not list them, so such a script would otherwise remove them by accident.
+/// Operations that stay in the approval policy even if `--operation` omits them. Only `--without` or `--none` removes them. Feature level 7
+/// adds them to the policy, and older scripts do not list them, so such a script would otherwise remove them by accident.
 const KEPT_OPERATIONS: [Operation; 2] = [Operation::CreateCredential, Operation::SetIssuer];
 
 /// Longest description of a call in the list, in characters.
