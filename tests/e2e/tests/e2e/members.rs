@@ -221,7 +221,7 @@ fn leadership_is_transferred_and_a_running_leader_is_removed() {
         assert!(matches!(ends, Ok(Err(_))), "the removed node's connection is closed");
         let still_open = tokio::time::timeout(Duration::from_millis(100), staying_connection.read_u8()).await;
         assert!(still_open.is_err(), "the older connection of a member stays open: {still_open:?}");
-        let unheard = format!("node {leader} is retired; not confirmed by {away}: until then");
+        let unheard = format!("node {leader} is retired; not confirmed by {away}: they accept");
         assert!(output.contains(&unheard), "{output}");
         let gone = cluster.node_mut(leader).unwrap();
         let (code, _) = gone.wait_for_exit(Duration::from_secs(30)).unwrap();

@@ -193,7 +193,7 @@ fn mandate_signed_with_replaced_shares_can_be_superseded() {
 
         drop(node);
         let node = cluster.isolate_and_restart_with_mandate(last).await;
-        assert!(refusal_message(cluster.begin_recovery(last).await).contains("open it"), "it has a good one now");
+        assert!(refusal_message(cluster.begin_recovery(last).await).contains("already has its mandate"));
 
         node.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         unseal_with_shares(&cluster, &node).await.unwrap();
