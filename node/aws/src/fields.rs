@@ -87,9 +87,7 @@ impl RequestFields {
             Some((name, _)) if UNSUPPORTED.contains(&name.as_str()) => {
                 Err(Refusal::new(UnsupportedOperationException, format!("{name} is not supported")))
             }
-            Some((name, _)) => {
-                Err(Refusal::invalid_field(printable_field_name(name), "is not a field of this operation"))
-            }
+            Some((name, _)) => Err(Refusal::invalid_field(printable_field_name(name), "is unknown to this operation")),
         }
     }
 }
