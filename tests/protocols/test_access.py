@@ -96,7 +96,7 @@ def test_one_bad_file_stops_all_before_anything_changes(node: Node, tenant: str)
 
     (folder / "b.toml").unlink()
     (folder / "team").mkdir()
-    assert "team: is a directory" in access(node, "apply", folder).stderr
+    assert "team: is a subdirectory" in access(node, "apply", folder).stderr
 
     (folder / "team").rmdir()
     done = access(node, "apply", folder)
