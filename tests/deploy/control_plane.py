@@ -42,6 +42,8 @@ class ControlPlane(ApiServer):
             running(
                 folder / "controllers.log", lambda: self.api("GET", "api/v1/namespaces/default/serviceaccounts/default").ok,
                 "kube-controller-manager", *member, f"--controllers={CONTROLLERS}",
+                # The chart's `deletionProtection` knows the controllers by their accounts.
+                "--use-service-account-credentials",
             ),
             running(folder / "scheduler.log", lambda: True, "kube-scheduler", *member),
         ):

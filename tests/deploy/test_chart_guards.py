@@ -128,6 +128,15 @@ def test_an_uninstallation_keeps_what_the_nodes_need(control: ControlPlane):
     assert not control.items("apis/networking.k8s.io/v1/namespaces/gone/networkpolicies")
 
 
+def test_an_uninstallation_keeps_the_certificates_of_the_nodes(control: ControlPlane):
+    issuers = "certManager.callersIssuer.name=callers,certManager.peersIssuer.name=peers"
+    apply(control, "issued", f"--set certManager.enabled=true,{issuers},auditFeed.enabled=true")
+
+    control.shell("helm uninstall claviger -n issued")
+    kept = list_uids(control, "issued", "certificates")
+    assert kept.keys() == {f"Certificate/claviger-{node}-{use}" for node in (1, 2, 3) for use in ("peer", "server")}
+
+
 def test_rights_in_one_namespace_are_enough_by_default(control: ControlPlane):
     control.shell("""
         kubectl create namespace tenant
@@ -180,6 +189,12 @@ def test_protection_leaves_other_objects_and_releases_alone(protected: ControlPl
         kubectl -n other create service clusterip claviger-nodes --tcp 1
         kubectl -n other delete service claviger-nodes
         kubectl delete namespace other --wait=false""")
+
+
+def test_protection_lets_kubernetes_delete_the_ready_pod_of_a_deleted_stateful_set(control: ControlPlane):
+    install_protected(control, "lost")
+    control.shell("kubectl -n lost annotate statefulset claviger-2 claviger/unprotected=true && kubectl -n lost delete statefulset claviger-2")
+    wait_until("the pod is deleted", lambda: "Pod/claviger-2-0" not in list_uids(control, "lost", "pod"))
 
 
 def test_protection_allows_evictions_replacements_and_what_its_message_says(control: ControlPlane):

@@ -110,6 +110,8 @@ class VirtualCluster:
             running(
                 folder / "controllers.log", lambda: server.api("GET", "api/v1/namespaces/default/serviceaccounts/default").ok,
                 "kube-controller-manager", *member, f"--root-ca-file={server.ca}", "--node-monitor-grace-period=10m",
+                # The chart's `deletionProtection` knows the controllers by their accounts.
+                "--use-service-account-credentials",
                 # As in a large cluster. Otherwise the Service drops a pod before the slow kubelet has even signalled it.
                 "--endpointslice-updates-batch-period=4s",
             ),
