@@ -2,7 +2,7 @@
 # The node, the command line, the backup program and the Kubernetes plugin. Build the image from the top of the repository:
 #   docker build -f deploy/docker/Dockerfile --build-arg CLAVIGER_COMMIT="$(git rev-parse --short=12 HEAD)" -t claviger .
 
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 WORKDIR /src
 # The project's one list of packages says what the build needs.
 COPY .ci/setup .ci/setup

@@ -68,7 +68,7 @@ impl crate::network::NetworkTap for MonitorTap {
 
 /// Checks all nodes periodically, until the task is aborted.
 pub async fn check_nodes_periodically(sim: Arc<Simulation>) {
-    for round in 1_u64.. {
+    for round in 1..=u64::MAX {
         tokio::time::sleep(CHECK_INTERVAL).await;
         check_invariants_on_all_nodes(&sim);
         if round.is_multiple_of(CHECKS_PER_DISK_SCAN) {

@@ -207,7 +207,7 @@ fn fuzz_stream_header(bytes: &[u8]) {
 fn fuzz_encryption_context(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let lines: Vec<&str> = text.split('\n').collect();
-    let mut pairs: Vec<(&str, &str)> = lines.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+    let mut pairs: Vec<(&str, &str)> = lines.as_chunks().0.iter().map(|&[name, value]| (name, value)).collect();
     let Ok(context) = EncryptionContext::new(&pairs) else { return };
     assert!(pairs.len() <= CONTEXT_PAIRS_MAX);
     assert!(pairs.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= CONTEXT_BYTES_MAX);

@@ -60,15 +60,27 @@ macro_rules! text_name {
     };
 }
 
-text_name!(/** The name of a tenant, a label, a cluster or a part of an identity. */
-    Segment, SEGMENT_BYTES_MAX, is_segment,
-    "1 to 63 characters from a-z, 0-9 and . _ -, starting with a letter or digit");
-text_name!(/** The name of a key within its tenant. Case counts. */
-    ShortKeyName, KEY_NAME_BYTES_MAX, is_key_name,
-    "1 to 128 characters from A-Z, a-z, 0-9 and . _ -, starting with a letter or digit");
-text_name!(/** The name of an alias within its tenant, without `alias/`. */
-    ShortAliasName, ALIAS_BYTES_MAX, is_alias,
-    "1 to 250 characters from A-Z, a-z, 0-9 and / _ -, not starting with aws/");
+text_name!(
+    /// The name of a tenant, a label, a cluster or a part of an identity.
+    Segment,
+    SEGMENT_BYTES_MAX,
+    is_segment,
+    "1 to 63 characters from a-z, 0-9 and . _ -, starting with a letter or digit"
+);
+text_name!(
+    /// The name of a key within its tenant. Case counts.
+    ShortKeyName,
+    KEY_NAME_BYTES_MAX,
+    is_key_name,
+    "1 to 128 characters from A-Z, a-z, 0-9 and . _ -, starting with a letter or digit"
+);
+text_name!(
+    /// The name of an alias within its tenant, without `alias/`.
+    ShortAliasName,
+    ALIAS_BYTES_MAX,
+    is_alias,
+    "1 to 250 characters from A-Z, a-z, 0-9 and / _ -, not starting with aws/"
+);
 
 fn is_alias(bytes: &[u8]) -> bool {
     let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'/' | b'_' | b'-');
@@ -280,18 +292,66 @@ macro_rules! bytes_name {
     };
 }
 
-bytes_name!(/** A key's id. Never changes. */ KeyId, 16);
-bytes_name!(/** One version's key material. Its first 12 bits choose the bucket that wraps it. */ MaterialId, 8);
-bytes_name!(/** A managed object's id. Its first 12 bits choose the bucket that wraps its material. */ ObjectId, 16);
-bytes_name!(/** A transaction's id, drawn at random by its author. */ TxnId, 16);
-bytes_name!(/** The caller's id for one logical call. */ RequestId, 16);
-bytes_name!(/** A ceremony's id. */ CeremonyId, 16);
-bytes_name!(/** A disk's id, drawn when its data folder is created. */ DiskId, 16);
-bytes_name!(/** SHA-256 of the genesis. Identifies the cluster. */ Lineage, 32);
-bytes_name!(/** SHA-256 of a certificate's SubjectPublicKeyInfo (RFC 5280 §4.1.2.7). */ KeyHash, 32);
-bytes_name!(/** An Ed25519 public key (RFC 8032 §5.1.5). */ VerifyingKey, 32);
-bytes_name!(/** An Ed25519 signature (RFC 8032 §5.1.6). */ Signature, 64);
-bytes_name!(/** A SHA-256 digest. */ Digest, 32);
+bytes_name!(
+    /// A key's id. Never changes.
+    KeyId,
+    16
+);
+bytes_name!(
+    /// One version's key material. Its first 12 bits choose the bucket that wraps it.
+    MaterialId,
+    8
+);
+bytes_name!(
+    /// A managed object's id. Its first 12 bits choose the bucket that wraps its material.
+    ObjectId,
+    16
+);
+bytes_name!(
+    /// A transaction's id, drawn at random by its author.
+    TxnId,
+    16
+);
+bytes_name!(
+    /// The caller's id for one logical call.
+    RequestId,
+    16
+);
+bytes_name!(
+    /// A ceremony's id.
+    CeremonyId,
+    16
+);
+bytes_name!(
+    /// A disk's id, drawn when its data folder is created.
+    DiskId,
+    16
+);
+bytes_name!(
+    /// SHA-256 of the genesis. Identifies the cluster.
+    Lineage,
+    32
+);
+bytes_name!(
+    /// SHA-256 of a certificate's SubjectPublicKeyInfo (RFC 5280 §4.1.2.7).
+    KeyHash,
+    32
+);
+bytes_name!(
+    /// An Ed25519 public key (RFC 8032 §5.1.5).
+    VerifyingKey,
+    32
+);
+bytes_name!(
+    /// An Ed25519 signature (RFC 8032 §5.1.6).
+    Signature,
+    64
+);
+bytes_name!(
+    /// A SHA-256 digest.
+    Digest,
+    32
+);
 
 /// The prefix that marks a disk ID as belonging to a witness. The mark is permanent, because the disk ID is in the signed member
 /// list and never changes. Putting the mark in the ID leaves the list's format unchanged, so programs of release 0.5.0 can still

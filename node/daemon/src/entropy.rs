@@ -161,7 +161,7 @@ mod tests {
             rest = after;
         }
         assert_eq!(whole, pieces);
-        assert!(whole.chunks_exact(8).all(|c| c != [0; 8]));
+        assert!(!whole.as_chunks().0.contains(&[0; 8]));
     }
 
     #[test]

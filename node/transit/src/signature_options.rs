@@ -128,7 +128,7 @@ impl SignatureOptions {
         }
 
         let paddings = self.choose_paddings(key, digest_bytes(hash))?;
-        let hash = Some(hash).filter(|_| !is_mac || algorithm.is_transit());
+        let hash = (!is_mac || algorithm.is_transit()).then_some(hash);
         let schemes = paddings.into_iter().map(|padding| SignatureScheme { hash, padding }).collect();
         Ok((if is_digest { SignInput::Digest(input) } else { SignInput::Data(input) }, schemes))
     }

@@ -452,7 +452,7 @@ pub async fn replace_node(
 
     let status = client.newest_cluster_status().await?;
     let is_to_vote = |node| find_member(&status, node).map(|one| one.wanted() == v1::MemberRole::Voter);
-    let mut place = Some(args.node).filter(|_| is_to_vote(args.node).unwrap_or(false));
+    let mut place = is_to_vote(args.node).unwrap_or(false).then_some(args.node);
     if let Some(PendingPromotion { replaced_voter }) = find_pending_promotion(&status, args.node) {
         cancel_promotion(&client, args.node, replaced_voter, &args.patience, out).await?;
         place = replaced_voter;

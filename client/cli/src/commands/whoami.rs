@@ -45,7 +45,7 @@ pub async fn run(settings: &CliSettings) -> Result<CommandReport, Failure> {
     // Test whether the cluster accepts the certificate. This call needs no role, so any accepted certificate may make it.
     if let Err(error) = client.seal_status().await {
         let failure = Failure::from(error);
-        failure.print(settings.output);
+        let _ = failure.print(settings.output);
         return Ok(CommandReport { exit: failure.exit, ..CommandReport::new(json, text) });
     }
 

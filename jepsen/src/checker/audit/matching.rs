@@ -53,7 +53,7 @@ impl<'a> Subject<'a> {
     fn new(caller: &'a str, operation: Operation, key: &'a str, host: &'a str) -> Subject<'a> {
         // A run has one object, and its name is not looked up.
         let key = if operation == Operation::ExportObject { "" } else { key };
-        Subject { caller, operation, key, host: Some(host).filter(|_| !operation.is_change()) }
+        Subject { caller, operation, key, host: (!operation.is_change()).then_some(host) }
     }
 }
 

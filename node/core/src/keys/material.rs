@@ -132,8 +132,10 @@ impl Material {
     /// Returns the secret bytes. Fails for a key in an HSM, so that the reference to the HSM object is never mistaken for a private
     /// key.
     pub fn secret(&self) -> Result<&SecretBytes, InternalError> {
-        let secret = Some(&self.secret).filter(|_| !self.context.origin.is_in_hsm());
-        secret.ok_or(InternalError("cannot read the secret of a key that is in an HSM"))
+        if self.context.origin.is_in_hsm() {
+            return Err(InternalError("cannot read the secret of a key that is in an HSM"));
+        }
+        Ok(&self.secret)
     }
 
     pub fn hsm_key(&self) -> Result<HsmKey, InternalError> {

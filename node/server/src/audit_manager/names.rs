@@ -224,7 +224,7 @@ impl UnresolvedTags {
                 self.resolve_tags_matching_text(keyring, subject::for_key_version(Some(*number)), names)
             }
             AuditableName::Key(key) => {
-                let target = Some(key).filter(|_| self.may_be_alias_targets);
+                let target = self.may_be_alias_targets.then_some(key);
                 for text in subject::for_alias_change(target, target) {
                     self.resolve_tags_matching_text(keyring, text, names);
                 }

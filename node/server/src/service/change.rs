@@ -245,7 +245,7 @@ async fn propose_in_detached_task(ctx: &RequestContext, txn: Txn) -> Result<Prop
     let service = ctx.service.clone();
     let abandoned = ctx.receive_context_if_dropped_unaudited();
     let id = txn.id;
-    let abandoned = Some(abandoned).filter(|_| !mutation!(HangUpNotFollowed));
+    let abandoned = (!mutation!(HangUpNotFollowed)).then_some(abandoned);
     let (sender, receiver) = oneshot::channel();
 
     runtime::spawn(async move {

@@ -74,12 +74,12 @@ fn read_cmdline_environ_and_log(cluster: &ProcessCluster, node: u64) -> Vec<u8> 
 fn encodings_a_secret_could_leak_in(bytes: &[u8]) -> Vec<Vec<u8>> {
     let base64 = |table: [u8; 2]| {
         let digits = (b'A'..=b'Z').chain(b'a'..=b'z').chain(b'0'..=b'9').chain(table).collect::<Vec<u8>>();
-        let of_three = |three: &[u8]| {
+        let of_three = |three: &[u8; 3]| {
             let bits = three.iter().fold(0_usize, |bits, byte| (bits << 8) | usize::from(*byte));
             [18, 12, 6, 0].map(|shift| digits[(bits >> shift) & 63])
         };
         // The last digits depend on what follows.
-        bytes.chunks_exact(3).flat_map(of_three).collect()
+        bytes.as_chunks().0.iter().flat_map(of_three).collect()
     };
     let listed = format!("{bytes:?}");
     let hex = hex::encode(bytes);

@@ -176,13 +176,14 @@ pub fn example_path(name: &str) -> Result<PathBuf> {
     built.context(format!("{name} is not built; run `make build` first"))
 }
 
-/// The path of one of our binaries: beside the running executable, or one folder up for tests. If `CLAVIGER_TEST_PROGRAMS` names a folder,
+/// The path of one of our binaries: beside the running executable, or in a folder above it. If `CLAVIGER_TEST_PROGRAMS` names a folder,
 /// only that folder counts.
 pub fn binary(name: &str) -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("CLAVIGER_TEST_PROGRAMS").map(|folder| Path::new(&folder).join(name)) {
         return path.is_file().then_some(path).context(format!("the folder in CLAVIGER_TEST_PROGRAMS has no {name}"));
     }
     let here = std::env::current_exe()?;
-    let found = here.ancestors().skip(1).take(2).map(|folder| folder.join(name)).find(|path| path.is_file());
+    // Cargo puts a test into `build/PACKAGE/HASH/out/`, below the folder of the programs.
+    let found = here.ancestors().skip(1).take(5).map(|folder| folder.join(name)).find(|path| path.is_file());
     found.context(format!("{name} is not built; run `make build` first"))
 }

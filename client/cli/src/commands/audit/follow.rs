@@ -218,6 +218,7 @@ impl AddressReader {
         }
     }
 
+    #[expect(clippy::result_large_err, reason = "it returns once for each stream")]
     async fn identify_node_and_read(&mut self) -> Result<(), Report> {
         let status = self.client.seal_status().await.map_err(|error| self.classify(error.into()))?;
         let Some(mut position) = self.replace_position(status.node, None) else {

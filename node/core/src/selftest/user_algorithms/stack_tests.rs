@@ -48,9 +48,9 @@ fn holds_piece_of(stack: &[u8], secret: &[u8]) -> bool {
     let top = &stack[stack.iter().position(|byte| *byte != 0).unwrap_or(0)..];
     let xor = |pad: u8| secret.iter().map(|byte| byte ^ pad).collect::<Vec<u8>>();
     let forms = [secret.to_vec(), secret.iter().rev().copied().collect(), xor(0x36), xor(0x5c)];
-    let pieces: Vec<&[u8]> = forms.iter().flat_map(|form| form.chunks_exact(PIECE_BYTES)).collect();
+    let pieces: Vec<&[u8; PIECE_BYTES]> = forms.iter().flat_map(|form| form.as_chunks().0).collect();
 
-    top.windows(PIECE_BYTES).any(|window| window[0] | window[1] != 0 && pieces.contains(&window))
+    top.array_windows::<PIECE_BYTES>().any(|window| window[0] | window[1] != 0 && pieces.contains(&window))
 }
 
 #[track_caller]

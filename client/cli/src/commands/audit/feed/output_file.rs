@@ -35,7 +35,7 @@ fn append_across_rotations(file: File, path: &Path, lines: &str) -> io::Result<(
 
 fn append_and_sync(mut file: &File, path: &Path, lines: &str) -> io::Result<()> {
     let length = file.metadata()?.len();
-    let mut last_byte = [b'\n'];
+    let mut last_byte = *b"\n";
     match length.checked_sub(1) {
         Some(last) => _ = file.seek(SeekFrom::Start(last)).and_then(|_| file.read(&mut last_byte))?,
         // The file is new, so sync its folder. `canonicalize` may fail, because a log rotation may already have renamed the file.
@@ -44,7 +44,7 @@ fn append_and_sync(mut file: &File, path: &Path, lines: &str) -> io::Result<()> 
 
     // If a crash left a partial line, end that line with a newline instead of removing it. A log collector may already have read the
     // partial line. If we removed it, the collector would continue reading in the middle of another record and join the two parts.
-    if last_byte != [b'\n'] {
+    if last_byte != *b"\n" {
         file.write_all(b"\n")?;
     }
 
