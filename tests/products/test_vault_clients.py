@@ -43,7 +43,7 @@ class MovedNode(DevelopmentNode):
         self.clock = folder / "clock"
         self.clock.write_bytes(struct.pack("qqq", 0, 0, 0))
         self.clock_variables = dict(LD_PRELOAD=str(folder / "clock.so"), JEPSEN_CLOCK_FILE=str(self.clock))
-        run("cc", "-shared", "-fPIC", "-o", folder / "clock.so", TOP / "jepsen/src/nemesis/clock.c")
+        run("cc", "-std=gnu23", "-shared", "-fPIC", "-o", folder / "clock.so", TOP / "jepsen/src/nemesis/clock.c")
 
         with self.started(), start_old_server(folder) as old:
             transit = old.enable("transit")

@@ -28,7 +28,7 @@ class AgeingHosts:
         machine.copy_to_home(self.package)
         machine.run("sudo dpkg -i claviger_*.deb; rm claviger_*.deb; sudo mkdir /opt/programs /opt/clock")
 
-        run("cc", "-shared", "-fPIC", "-o", machine.root / "opt/clock/clock.so", TOP / "jepsen/src/nemesis/clock.c")
+        run("cc", "-std=gnu23", "-shared", "-fPIC", "-o", machine.root / "opt/clock/clock.so", TOP / "jepsen/src/nemesis/clock.c")
         for clock in ("all", "wall"):
             machine.write(f"/opt/clock/{clock}", "").chmod(0o666)
         self._machines.append(machine)

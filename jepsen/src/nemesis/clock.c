@@ -44,20 +44,20 @@ static void require(int condition, const char *step) {
     _exit(1);
 }
 
-__attribute__((constructor)) static void redirect_vdso(void) {
+[[gnu::constructor]] static void redirect_vdso(void) {
     const char *path = getenv("JEPSEN_CLOCK_FILE");
-    require(path != NULL, "find JEPSEN_CLOCK_FILE");
+    require(path != nullptr, "find JEPSEN_CLOCK_FILE");
     int file = open(path, O_RDWR);
-    shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    shared = mmap(nullptr, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     require(shared != MAP_FAILED, "map its file");
     close(file);
 
     uint8_t *code = dlsym(dlopen("linux-vdso.so.1", RTLD_NOW | RTLD_NOLOAD), "__vdso_clock_gettime");
-    require(code != NULL, "find the vDSO");
+    require(code != nullptr, "find the vDSO");
 
     /* The kernel changes the protection of the vDSO only as a whole. */
     FILE *maps = fopen("/proc/self/maps", "r");
-    require(maps != NULL, "read /proc/self/maps");
+    require(maps != nullptr, "read /proc/self/maps");
     uintptr_t start = 0, end = 0;
     char line[512];
     while (fgets(line, sizeof line, maps))

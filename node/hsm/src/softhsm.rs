@@ -61,7 +61,7 @@ pub fn run_child_test_on_device(test_name: &str, device: Option<&str>) {
     };
 
     if device.is_some() {
-        run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&module).args([DEVICE, "-ldl"]));
+        run(Command::new("cc").args(["-std=gnu23", "-shared", "-fPIC", "-o"]).arg(&module).args([DEVICE, "-ldl"]));
     }
     let init = ["--init-token", "--free", "--label", "claviger", "--so-pin", "87654321", "--pin", "1234"];
     run(Command::new("softhsm2-util").args(init));

@@ -170,8 +170,8 @@ static num encrypt(num session, byte *data, num bytes, byte *out, num *out_bytes
 
 /* The mechanism as SoftHSM numbers it, or nothing where this device does not know it. */
 static struct mechanism *known(struct mechanism *mechanism) {
-    static struct mechanism by = {SOFTHSM_WRAP, NULL, 0};
-    return wraps() && mechanism->type == (is("vendor-wrap") ? LUNA_WRAP : STANDARD_WRAP) ? &by : NULL;
+    static struct mechanism by = {SOFTHSM_WRAP, nullptr, 0};
+    return wraps() && mechanism->type == (is("vendor-wrap") ? LUNA_WRAP : STANDARD_WRAP) ? &by : nullptr;
 }
 
 static num wrap_key(num session, struct mechanism *mechanism, num by, num key, byte *out, num *out_bytes) {
@@ -194,7 +194,7 @@ static num sign_init(num session, struct mechanism *mechanism, num key) {
 
 static num sign(num session, byte *data, num bytes, byte *out, num *out_bytes) {
     num (*next)(num, byte *, num, byte *, num *) = real->entry[SIGN];
-    const char *path = is("hangs") ? getenv("CLAVIGER_TEST_HANG_FILE") : NULL;
+    const char *path = is("hangs") ? getenv("CLAVIGER_TEST_HANG_FILE") : nullptr;
     int file = path ? open(path, O_WRONLY | O_APPEND | O_CLOEXEC) : -1;
     if (file >= 0) {
         if (write(file, ".", 1) != 1) abort();
@@ -239,7 +239,7 @@ static num generate_key_pair(num session, struct mechanism *mechanism, struct at
 
 num C_GetFunctionList(struct functions **list) {
     void *softhsm = dlopen(getenv("CLAVIGER_TEST_SOFTHSM"), RTLD_NOW | RTLD_LOCAL);
-    num (*get)(struct functions **) = softhsm ? dlsym(softhsm, "C_GetFunctionList") : NULL;
+    num (*get)(struct functions **) = softhsm ? dlsym(softhsm, "C_GetFunctionList") : nullptr;
     if (!get || get(&real) != OK) abort();
     ours = *real;
     ours.entry[INITIALIZE] = initialize;

@@ -1,6 +1,6 @@
 # The lifetimes that docs/plan.md promises, in new directories and in those of 0.4.0, with a moved clock.
 tar -xof "$TOP/tests/compat/format-4/plan.tar.gz"
-cc -shared -fPIC -o clock.so "$TOP/tests/support/harness/src/shifted_clock.c"
+cc -std=gnu23 -shared -fPIC -o clock.so "$TOP/tests/support/harness/src/shifted_clock.c"
 mkdir shifted
 printf '#!/bin/sh\nLD_PRELOAD="%s" exec "%s" "$@"\n' "$PWD/clock.so" "$(command -v claviger)" > shifted/claviger
 chmod +x shifted/claviger

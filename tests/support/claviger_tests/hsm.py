@@ -144,7 +144,7 @@ class HsmCluster(Cluster):
 
     def build_device(self) -> Path:
         if not (module := self.folder / "device.so").exists():
-            run("cc", "-shared", "-fPIC", "-o", module, TOP / "node/hsm/tests/device.c", "-ldl")
+            run("cc", "-std=gnu23", "-shared", "-fPIC", "-o", module, TOP / "node/hsm/tests/device.c", "-ldl")
         return module
 
     def verify(self, public_key: str, signature: bytes, options: str = "-digest sha256") -> None:

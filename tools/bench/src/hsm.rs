@@ -137,7 +137,7 @@ fn share_token_of_first_node(cluster: &mut ProcessCluster) -> Result<String> {
     let device = cluster.folder.join("device.so");
     std::fs::write(&source, DEVICE_SOURCE)?;
     let compiled = std::process::Command::new("cc")
-        .args(["-shared", "-fPIC", "-o", path(&device), path(&source), "-ldl"])
+        .args(["-std=gnu23", "-shared", "-fPIC", "-o", path(&device), path(&source), "-ldl"])
         .status()?;
     compiled.success().then_some(()).context("cc cannot compile the test device")?;
 

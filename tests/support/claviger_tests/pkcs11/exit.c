@@ -12,13 +12,13 @@ static void *sign_and_linger(void *unused) {
 
 /* The thread ends after dlclose, and then runs the destructors of the module's thread-locals. */
 SCENARIO(dlclose) {
-    pthread_barrier_init(&step, NULL, 2);
+    pthread_barrier_init(&step, nullptr, 2);
     for (int round = 0; round < 3; round++) {
         load();
         initialize();
-        pthread_t thread = spawn(sign_and_linger, NULL);
+        pthread_t thread = spawn(sign_and_linger, nullptr);
         pthread_barrier_wait(&step);
-        OK(p11->C_Finalize(NULL));
+        OK(p11->C_Finalize(nullptr));
         CHECK(!dlclose(library));
         pthread_barrier_wait(&step);
         join(thread);
@@ -26,7 +26,7 @@ SCENARIO(dlclose) {
     Signer signer = start();
     CHECK(!dlclose(library));
     load();
-    EXPECT(CKR_CRYPTOKI_ALREADY_INITIALIZED, p11->C_Initialize(NULL));
+    EXPECT(CKR_CRYPTOKI_ALREADY_INITIALIZED, p11->C_Initialize(nullptr));
     OK(sign(signer));
 }
 
@@ -41,11 +41,11 @@ static void sign_late(void) {
 
 static void finalize_late(void) {
     sign_late();
-    OK(p11->C_Finalize(NULL));
+    OK(p11->C_Finalize(nullptr));
     _exit(0);
 }
 
-__attribute__((destructor)) static void destruct(void) {
+[[gnu::destructor]] static void destruct(void) {
     if (has_destructor) finalize_late();
 }
 
@@ -63,7 +63,7 @@ static void release_and_finalize_late(void) {
     finalize_late();
 }
 
-static void exit_on_signal(__attribute__((unused)) int number) { exit(2); }
+static void exit_on_signal(int) { exit(2); }
 
 /* The interrupted call still holds the module's connection while the exit handler signs. */
 SCENARIO(exit_in_signal_handler) {
@@ -80,7 +80,7 @@ SCENARIO(exit_in_signal_handler) {
 /* A daemon closes all descriptors after it has forked, and then gets their numbers again. */
 SCENARIO(no_descriptor_after_finalize) {
     start();
-    OK(p11->C_Finalize(NULL));
+    OK(p11->C_Finalize(nullptr));
 
     for (int descriptor = 3; descriptor < DESCRIPTORS_MAX; descriptor++) {
         /* In a build of the whole workspace, tokio has a global socket pair. */
@@ -90,13 +90,13 @@ SCENARIO(no_descriptor_after_finalize) {
     }
 }
 
-static void destruct_thread(__attribute__((unused)) void *value) { sign_late(); }
+static void destruct_thread(void *) { sign_late(); }
 
 static void *sign_with_destructor(void *key) {
     late_signer = open_signer("ed");
     OK(sign(late_signer));
     CHECK(!pthread_setspecific(*(pthread_key_t *)key, key));
-    return NULL;
+    return nullptr;
 }
 
 SCENARIO(thread_destructor) {
@@ -110,7 +110,7 @@ SCENARIO(thread_destructor) {
 
 static void finalize(void) {
     is_finalizing = 1;
-    OK(p11->C_Finalize(NULL));
+    OK(p11->C_Finalize(nullptr));
 }
 
 SCENARIO(exit_without_finalize) { start(); }
@@ -127,7 +127,7 @@ SCENARIO(close_during_call) {
     pthread_t thread = spawn_held_signer(&signer);
     OK(p11->C_CloseSession(open_signer("ed").session));
     OK(p11->C_CloseSession(signer.session));
-    OK(p11->C_Finalize(NULL));
+    OK(p11->C_Finalize(nullptr));
     initialize();
     ask_relay("release");
     CK_RV answer = (CK_RV)join(thread);

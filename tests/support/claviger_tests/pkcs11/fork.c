@@ -10,10 +10,10 @@ enum { CHILDREN_MAX = 40 };
 static Signer start_child(CK_SESSION_HANDLE inherited) {
     CK_SESSION_INFO info;
     CK_ULONG count;
-    EXPECT(CKR_CRYPTOKI_NOT_INITIALIZED, p11->C_GetSlotList(CK_TRUE, NULL, &count));
+    EXPECT(CKR_CRYPTOKI_NOT_INITIALIZED, p11->C_GetSlotList(CK_TRUE, nullptr, &count));
     EXPECT(CKR_CRYPTOKI_NOT_INITIALIZED, finish_signing((Signer){inherited, 0}));
     EXPECT(CKR_CRYPTOKI_NOT_INITIALIZED, p11->C_CloseSession(inherited));
-    EXPECT(CKR_CRYPTOKI_NOT_INITIALIZED, p11->C_Finalize(NULL));
+    EXPECT(CKR_CRYPTOKI_NOT_INITIALIZED, p11->C_Finalize(nullptr));
     clearenv();
     initialize();
     EXPECT(CKR_SESSION_HANDLE_INVALID, p11->C_GetSessionInfo(inherited, &info));
@@ -25,7 +25,7 @@ static Signer start_child(CK_SESSION_HANDLE inherited) {
 /* As haproxy's worker. Without the right to change its root folder, the child runs in a user namespace. */
 SCENARIO(fork_into_chroot) {
     Signer parent = start();
-    if (*variant) OK(p11->C_Finalize(NULL));
+    if (*variant) OK(p11->C_Finalize(nullptr));
     CHECK(!mkdir("empty", 0755) || errno == EEXIST);
 
     pid_t child = fork_child();
@@ -44,7 +44,7 @@ SCENARIO(fork_once) {
     pid_t child = fork_child();
     if (!child) {
         CHECK(start_child(parent.session).key == parent.key);
-        OK(p11->C_Finalize(NULL));
+        OK(p11->C_Finalize(nullptr));
         exit(0);
     }
     await_child(child);
@@ -55,7 +55,7 @@ SCENARIO(fork_before_connecting) {
     load();
     initialize();
     CK_SESSION_HANDLE session = open_session(1);
-    if (!strcmp(variant, "finalized")) OK(p11->C_Finalize(NULL));
+    if (!strcmp(variant, "finalized")) OK(p11->C_Finalize(nullptr));
     pid_t child = fork_child();
     if (!child) {
         start_child(session);
@@ -117,7 +117,7 @@ static void *call_first(void *step) {
     if (!strcmp(step, "initialize")) initialize();
     else OK(sign(open_signer("ed")));
     is_done = 1;
-    return NULL;
+    return nullptr;
 }
 
 /* The first C_Initialize and the first signature run one-time initializations. A child must not wait for one that its parent began. */
@@ -144,7 +144,7 @@ SCENARIO(fork_during_first) {
 static void *keep_initializing(void *unused) {
     while (!is_done) {
         initialize();
-        OK(p11->C_Finalize(NULL));
+        OK(p11->C_Finalize(nullptr));
     }
     return unused;
 }
@@ -153,8 +153,8 @@ static void *keep_initializing(void *unused) {
 SCENARIO(fork_while_initializing) {
     load();
     initialize();
-    OK(p11->C_Finalize(NULL));
-    pthread_t thread = spawn(keep_initializing, NULL);
+    OK(p11->C_Finalize(nullptr));
+    pthread_t thread = spawn(keep_initializing, nullptr);
     for (int i = 0; i < atoi(variant); i++) {
         pid_t child = fork_child();
         if (!child) {
@@ -180,7 +180,7 @@ static void reuse_descriptors(CK_SESSION_HANDLE inherited, int as_pipes) {
     }
     start_child(inherited);
     sign_with_disabled_key();
-    OK(p11->C_Finalize(NULL));
+    OK(p11->C_Finalize(nullptr));
     for (size_t i = 0; i < COUNT(pairs); i++) {
         CHECK(write(pairs[i][1], "after", 5) == 5);
         CHECK(read(pairs[i][0], received, sizeof received) == 11 && !memcmp(received, "beforeafter", 11));

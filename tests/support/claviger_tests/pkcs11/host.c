@@ -9,7 +9,7 @@ enum { MESSAGES = 16, SIGNATURE_BYTES = 64, CHILD_SECONDS_MAX = 25 };
 void *library;
 int load_flags;
 CK_FUNCTION_LIST *p11;
-CK_MECHANISM eddsa = {CKM_EDDSA, NULL, 0};
+CK_MECHANISM eddsa = {CKM_EDDSA, nullptr, 0};
 atomic_bool is_finalizing;
 
 static const char *module_path;
@@ -42,7 +42,7 @@ void initialize(void) {
 
 CK_SESSION_HANDLE open_session(CK_SLOT_ID slot) {
     CK_SESSION_HANDLE session;
-    OK(p11->C_OpenSession(slot, CKF_SERIAL_SESSION, NULL, NULL, &session));
+    OK(p11->C_OpenSession(slot, CKF_SERIAL_SESSION, nullptr, nullptr, &session));
     return session;
 }
 
@@ -93,7 +93,7 @@ void sign_with_disabled_key(void) {
 
 pthread_t spawn(void *(*function)(void *), void *argument) {
     pthread_t thread;
-    CHECK(!pthread_create(&thread, NULL, function, argument));
+    CHECK(!pthread_create(&thread, nullptr, function, argument));
     return thread;
 }
 
@@ -126,8 +126,8 @@ static void *keep_signing(void *unused) {
     sem_post(&has_signed);
     while (!is_stopping) {
         CK_RV answer = p11->C_CloseSession(signer.session);
-        if (answer == CKR_OK) answer = p11->C_OpenSession(1, CKF_SERIAL_SESSION, NULL, NULL, &signer.session);
-        if (answer == CKR_OK) answer = p11->C_FindObjectsInit(signer.session, NULL, 0);
+        if (answer == CKR_OK) answer = p11->C_OpenSession(1, CKF_SERIAL_SESSION, nullptr, nullptr, &signer.session);
+        if (answer == CKR_OK) answer = p11->C_FindObjectsInit(signer.session, nullptr, 0);
         if (answer == CKR_OK) answer = p11->C_FindObjectsFinal(signer.session);
         if (answer == CKR_OK) answer = sign(signer);
         CHECK(answer != CKR_GENERAL_ERROR);
@@ -138,7 +138,7 @@ static void *keep_signing(void *unused) {
 
 void start_signers(void) {
     sem_init(&has_signed, 0, 0);
-    for (int i = 0; i < SIGNERS; i++) signers[i] = spawn(keep_signing, NULL);
+    for (int i = 0; i < SIGNERS; i++) signers[i] = spawn(keep_signing, nullptr);
     for (int i = 0; i < SIGNERS; i++) TEMP_FAILURE_RETRY(sem_wait(&has_signed));
 }
 

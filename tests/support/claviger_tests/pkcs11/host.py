@@ -90,7 +90,7 @@ class Host:
                 file.write(signature)
 
     def compile(self, name: str, *arguments: str) -> Path:
-        flags = "-Wall", "-Wextra", "-Werror", "-g", "-pthread", "-rdynamic", f"-I{INCLUDE}"
+        flags = "-std=gnu23", "-Wall", "-Wextra", "-Werror", "-g", "-pthread", "-rdynamic", f"-I{INCLUDE}"
         run("gcc", *flags, "-o", self.folder / name, "host.c", *arguments, cwd=HERE)
         return self.folder / name
 

@@ -5,7 +5,7 @@
 #include <openssl/evp.h>
 
 SCENARIO(libcrypto) {
-    EVP_PKEY *own_key = EVP_PKEY_Q_keygen(NULL, NULL, "ED25519");
+    EVP_PKEY *own_key = EVP_PKEY_Q_keygen(nullptr, nullptr, "ED25519");
     CHECK(own_key);
     Signer signer = start();
 
@@ -16,7 +16,7 @@ SCENARIO(libcrypto) {
     OK(p11->C_Sign(signer.session, message, sizeof message, signature, &length));
 
     EVP_MD_CTX *context = EVP_MD_CTX_new();
-    CHECK(EVP_DigestVerifyInit(context, NULL, NULL, NULL, EVP_PKEY_new_raw_public_key(EVP_PKEY_ED25519, NULL, point + 2, 32)) == 1);
+    CHECK(EVP_DigestVerifyInit(context, nullptr, nullptr, nullptr, EVP_PKEY_new_raw_public_key(EVP_PKEY_ED25519, nullptr, point + 2, 32)) == 1);
     CHECK(EVP_DigestVerify(context, signature, length, message, sizeof message) == 1);
     CHECK(!ERR_peek_error());
 }

@@ -23,7 +23,7 @@ static CK_ULONG claim(CK_ULONG length) { return is_rare() && below(2) ? pick_abs
 
 /* Returns null, or a copy of `content`, or uninitialized memory. It is freed after the call, so the module must not keep it. */
 static void *allocate(const void *content, size_t bytes) {
-    if (is_rare()) return NULL;
+    if (is_rare()) return nullptr;
     void *memory = allocations[allocated++] = malloc(bytes);
     return content ? memcpy(memory, content, bytes) : memory;
 }
@@ -33,7 +33,7 @@ static void *allocate_number(CK_ULONG number) { return allocate(&number, sizeof 
 /* Half of the inputs begin as a DigestInfo for SHA-256, some with one byte changed. */
 static CK_BYTE *allocate_input(size_t bytes) {
     static const char prefix[] = "\x30\x31\x30\x0d\x06\x09\x60\x86\x48\x01\x65\x03\x04\x02\x01\x05\x00\x04\x20";
-    CK_BYTE *input = allocate(NULL, bytes);
+    CK_BYTE *input = allocate(nullptr, bytes);
     if (!input || !bytes) return input;
     memset(input, below(256), bytes);
     if (below(2)) memcpy(input, prefix, bytes < sizeof prefix ? bytes : sizeof prefix);
@@ -47,7 +47,7 @@ static CK_MECHANISM_TYPE pick_mechanism(void) {
 }
 
 static CK_MECHANISM *allocate_mechanism(void) {
-    CK_MECHANISM mechanism = {pick_mechanism(), NULL, 0};
+    CK_MECHANISM mechanism = {pick_mechanism(), nullptr, 0};
     CK_RSA_PKCS_PSS_PARAMS pss = {is_rare() ? CKM_SHA_1 : CKM_SHA256, is_rare() ? 0 : CKG_MGF1_SHA256, PICK(32, 32, 222, 0, ~0UL)};
     if (mechanism.mechanism == CKM_RSA_PKCS_PSS || mechanism.mechanism == CKM_SHA256_RSA_PKCS_PSS || is_rare()) {
         CK_ULONG length = is_rare() ? below(sizeof pss) : sizeof pss;
@@ -65,7 +65,7 @@ static CK_ATTRIBUTE *allocate_template(CK_ULONG count, int is_search) {
         CK_ATTRIBUTE_TYPE type = PICK(CKA_CLASS, CKA_LABEL, CKA_ID, CKA_VALUE, CKA_SIGN, CKA_KEY_TYPE, CKA_EC_POINT, CKA_EC_PARAMS,
                                       CKA_MODULUS, CKA_SUBJECT, CKA_ALLOWED_MECHANISMS, CKA_WRAP_TEMPLATE, below(0x220), ~0UL);
         CK_ULONG length = pick_length();
-        template[i] = (CK_ATTRIBUTE){type, is_search ? allocate_input(length) : allocate(NULL, length), is_search ? claim(length) : length};
+        template[i] = (CK_ATTRIBUTE){type, is_search ? allocate_input(length) : allocate(nullptr, length), is_search ? claim(length) : length};
     }
     return allocate(template, count * sizeof *template);
 }
@@ -81,7 +81,7 @@ static CK_RV renew_handles(void) {
     CK_ULONG slot = below(2), count = 0;
     CK_ATTRIBUTE signs = {CKA_SIGN, &(CK_BBOOL){CK_TRUE}, 1};
     CK_OBJECT_HANDLE found[COUNT(objects)];
-    p11->C_Initialize(NULL);
+    p11->C_Initialize(nullptr);
     p11->C_CloseSession(*session);
     *session = open_session(slot);
     OK(p11->C_FindObjectsInit(*session, &signs, below(4) > 0));
@@ -93,31 +93,31 @@ static CK_RV renew_handles(void) {
 static CK_RV call_rare_function(CK_SESSION_HANDLE session, CK_ULONG length) {
     switch (below(14)) {
     case 0: return p11->C_Initialize(allocate(&(CK_C_INITIALIZE_ARGS){.flags = below(4)}, sizeof(CK_C_INITIALIZE_ARGS)));
-    case 1: return p11->C_Finalize(below(2) ? NULL : allocate_number(0));
-    case 2: return p11->C_GetInfo(allocate(NULL, sizeof(CK_INFO)));
-    case 3: return p11->C_GetSlotList(below(3), allocate(NULL, length % 4 * sizeof(CK_SLOT_ID)), allocate_number(length % 4));
-    case 4: return p11->C_GetSlotInfo(pick_slot(), allocate(NULL, sizeof(CK_SLOT_INFO)));
-    case 5: return p11->C_GetTokenInfo(pick_slot(), allocate(NULL, sizeof(CK_TOKEN_INFO)));
-    case 6: return p11->C_GetMechanismList(pick_slot(), allocate(NULL, length * sizeof(CK_MECHANISM_TYPE)), allocate_number(length));
-    case 7: return p11->C_GetMechanismInfo(pick_slot(), pick_mechanism(), allocate(NULL, sizeof(CK_MECHANISM_INFO)));
-    case 8: return p11->C_OpenSession(pick_slot(), below(8), NULL, NULL, allocate_number(0));
+    case 1: return p11->C_Finalize(below(2) ? nullptr : allocate_number(0));
+    case 2: return p11->C_GetInfo(allocate(nullptr, sizeof(CK_INFO)));
+    case 3: return p11->C_GetSlotList(below(3), allocate(nullptr, length % 4 * sizeof(CK_SLOT_ID)), allocate_number(length % 4));
+    case 4: return p11->C_GetSlotInfo(pick_slot(), allocate(nullptr, sizeof(CK_SLOT_INFO)));
+    case 5: return p11->C_GetTokenInfo(pick_slot(), allocate(nullptr, sizeof(CK_TOKEN_INFO)));
+    case 6: return p11->C_GetMechanismList(pick_slot(), allocate(nullptr, length * sizeof(CK_MECHANISM_TYPE)), allocate_number(length));
+    case 7: return p11->C_GetMechanismInfo(pick_slot(), pick_mechanism(), allocate(nullptr, sizeof(CK_MECHANISM_INFO)));
+    case 8: return p11->C_OpenSession(pick_slot(), below(8), nullptr, nullptr, allocate_number(0));
     case 9: return below(4) ? p11->C_CloseSession(session) : p11->C_CloseAllSessions(pick_slot());
-    case 10: return p11->C_GetSessionInfo(session, allocate(NULL, sizeof(CK_SESSION_INFO)));
+    case 10: return p11->C_GetSessionInfo(session, allocate(nullptr, sizeof(CK_SESSION_INFO)));
     case 11: return p11->C_Login(session, below(4), allocate_input(length), claim(length));
     case 12: return p11->C_Logout(session);
-    default: return p11->C_GenerateRandom(session, allocate(NULL, length), length);
+    default: return p11->C_GenerateRandom(session, allocate(nullptr, length), length);
     }
 }
 
 static CK_RV call_function(void) {
     CK_SESSION_HANDLE session = pick_session();
     CK_ULONG length = pick_length(), room = pick_length(), count = below(5);
-    CK_BYTE *signature = allocate(NULL, room);
+    CK_BYTE *signature = allocate(nullptr, room);
     switch (below(20)) {
     case 0: return renew_handles();
     case 1: return call_rare_function(session, length);
     case 2: return p11->C_FindObjectsInit(session, allocate_template(count, 1), claim(count));
-    case 3: return p11->C_FindObjects(session, allocate(NULL, count * sizeof(CK_OBJECT_HANDLE)), count, allocate_number(0));
+    case 3: return p11->C_FindObjects(session, allocate(nullptr, count * sizeof(CK_OBJECT_HANDLE)), count, allocate_number(0));
     case 4: return p11->C_FindObjectsFinal(session);
     case 5 ... 6: return p11->C_GetAttributeValue(session, pick_object(), allocate_template(count, 0), claim(count));
     case 7 ... 15: return p11->C_SignInit(session, allocate_mechanism(), pick_object());
@@ -140,8 +140,8 @@ SCENARIO(random_calls) {
     }
     /* A sequence that never gets as far as a signature tests little. */
     CHECK(signatures >= 10);
-    p11->C_Finalize(NULL);
+    p11->C_Finalize(nullptr);
     initialize();
     OK(sign(open_signer("ed")));
-    OK(p11->C_Finalize(NULL));
+    OK(p11->C_Finalize(nullptr));
 }

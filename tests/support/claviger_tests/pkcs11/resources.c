@@ -6,7 +6,7 @@
 static void *use_module(void *unused) {
     start();
     sign_with_disabled_key();
-    OK(p11->C_Finalize(NULL));
+    OK(p11->C_Finalize(nullptr));
     return unused;
 }
 
@@ -14,7 +14,7 @@ SCENARIO(small_stack) {
     pthread_attr_t attributes;
     pthread_t thread;
     CHECK(!pthread_attr_init(&attributes) && !pthread_attr_setstacksize(&attributes, 32 * 1024));
-    CHECK(!pthread_create(&thread, &attributes, use_module, NULL));
+    CHECK(!pthread_create(&thread, &attributes, use_module, nullptr));
     join(thread);
 }
 
@@ -26,7 +26,7 @@ void sdallocx(void *memory, size_t size, int flags) {
 /* As pkcs11-provider loads a module into haproxy or BIND. */
 SCENARIO(own_allocator) {
     load_flags = RTLD_DEEPBIND;
-    use_module(NULL);
+    use_module(nullptr);
 }
 
 /* Returns a hexadecimal field of /proc/self/status. */
@@ -34,7 +34,7 @@ static unsigned long read_status(const char *field) {
     char text[8192] = "";
     int file = open("/proc/self/status", O_RDONLY);
     CHECK(read(file, text, sizeof text - 1) > 0 && !close(file) && strstr(text, field));
-    return strtoul(strstr(text, field) + strlen(field), NULL, 16);
+    return strtoul(strstr(text, field) + strlen(field), nullptr, 16);
 }
 
 SCENARIO(process_state) {
@@ -50,7 +50,7 @@ SCENARIO(process_state) {
     /* A program that the host starts must not inherit a connection. */
     for (int descriptor = 3; descriptor < DESCRIPTORS_MAX; descriptor++) CHECK(fcntl(descriptor, F_GETFD) != 0);
     stack_t signal_stack;
-    CHECK(!sigaltstack(NULL, &signal_stack) && signal_stack.ss_flags == SS_DISABLE);
+    CHECK(!sigaltstack(nullptr, &signal_stack) && signal_stack.ss_flags == SS_DISABLE);
     int cancellation;
     CHECK(!pthread_setcancelstate(PTHREAD_CANCEL_ENABLE, &cancellation) && cancellation == PTHREAD_CANCEL_ENABLE);
 }
@@ -60,7 +60,7 @@ SCENARIO(many_initializations) {
     for (int round = 0; round < DESCRIPTORS_MAX; round++) {
         initialize();
         OK(sign(open_signer("ed")));
-        OK(p11->C_Finalize(NULL));
+        OK(p11->C_Finalize(nullptr));
     }
     CHECK(dup(STDIN_FILENO) < DESCRIPTORS_MAX / 2);
 }
@@ -75,7 +75,7 @@ SCENARIO(few_descriptors) {
     CK_RV result = CKR_DEVICE_ERROR;
     for (rlim_t limit = 3; limit < DESCRIPTORS_MAX && result == CKR_DEVICE_ERROR; limit++) {
         CHECK(!setrlimit(RLIMIT_NOFILE, &(struct rlimit){limit, usual.rlim_max}));
-        result = p11->C_FindObjectsInit(session, NULL, 0);
+        result = p11->C_FindObjectsInit(session, nullptr, 0);
         CHECK(limit > 3 || result == CKR_DEVICE_ERROR);
     }
     OK(result);
@@ -93,7 +93,7 @@ SCENARIO(many_threads) {
     pthread_t threads[atoi(variant)];
     load();
     initialize();
-    for (size_t i = 0; i < COUNT(threads); i++) threads[i] = spawn(sign_often, NULL);
+    for (size_t i = 0; i < COUNT(threads); i++) threads[i] = spawn(sign_often, nullptr);
     for (size_t i = 0; i < COUNT(threads); i++) join(threads[i]);
 }
 
@@ -112,11 +112,11 @@ SCENARIO(list_tokens) {
     initialize();
     OK(p11->C_GetInfo(&(CK_INFO){0}));
     OK(p11->C_GetSlotList(CK_TRUE, slots, &count));
-    EXPECT(strtoul(variant, NULL, 10), count);
+    EXPECT(strtoul(variant, nullptr, 10), count);
     for (CK_ULONG i = 0; i < count; i++) {
         OK(p11->C_GetSlotInfo(slots[i], &(CK_SLOT_INFO){0}));
         OK(p11->C_GetTokenInfo(slots[i], &(CK_TOKEN_INFO){0}));
-        OK(p11->C_GetMechanismList(slots[i], NULL, &mechanisms));
+        OK(p11->C_GetMechanismList(slots[i], nullptr, &mechanisms));
     }
     for (int descriptor = 3; descriptor < DESCRIPTORS_MAX; descriptor++) {
         int family = AF_UNIX;
@@ -124,5 +124,5 @@ SCENARIO(list_tokens) {
         CHECK(family == AF_UNIX);
     }
     EXPECT(1, read_status("Threads:"));
-    OK(p11->C_Finalize(NULL));
+    OK(p11->C_Finalize(nullptr));
 }

@@ -14,7 +14,7 @@ SCENARIO(broken_connections) {
         OK((CK_RV)join(thread));
     }
     ask_relay(variant);
-    OK(p11->C_Finalize(NULL));
+    OK(p11->C_Finalize(nullptr));
 }
 
 SCENARIO(broken_standard_error) {
@@ -32,7 +32,7 @@ SCENARIO(broken_standard_error) {
     OK(sign(signer));
 
     sigset_t blocked;
-    CHECK(!pthread_sigmask(SIG_BLOCK, NULL, &blocked) && !sigismember(&blocked, SIGPIPE));
+    CHECK(!pthread_sigmask(SIG_BLOCK, nullptr, &blocked) && !sigismember(&blocked, SIGPIPE));
     CHECK(flags < 0 || fcntl(STDERR_FILENO, F_GETFL) == flags);
 }
 
@@ -48,15 +48,15 @@ SCENARIO(connection_as_standard_error) {
 
 static atomic_int handled;
 
-static void count_signal(__attribute__((unused)) int number) { handled++; }
+static void count_signal(int) { handled++; }
 
 /* Without SA_RESTART, each signal makes a waiting system call fail with EINTR. */
 SCENARIO(interrupted_calls) {
-    CHECK(!sigaction(SIGALRM, &(struct sigaction){.sa_handler = count_signal}, NULL));
-    CHECK(!setitimer(ITIMER_REAL, &(struct itimerval){{0, 200}, {0, 200}}, NULL));
+    CHECK(!sigaction(SIGALRM, &(struct sigaction){.sa_handler = count_signal}, nullptr));
+    CHECK(!setitimer(ITIMER_REAL, &(struct itimerval){{0, 200}, {0, 200}}, nullptr));
     Signer signer = start();
     for (int i = 0; i < 50; i++) OK(sign(signer));
-    CHECK(!setitimer(ITIMER_REAL, &(struct itimerval){0}, NULL) && handled);
+    CHECK(!setitimer(ITIMER_REAL, &(struct itimerval){0}, nullptr) && handled);
 
     pthread_t thread = spawn_held_signer(&signer);
     for (int i = 0; i < 20; i++) {
@@ -85,10 +85,10 @@ static void *start_with_pending_cancellation(void *has_finished) {
     initialize();
     OK(sign(open_signer("ed")));
     sign_with_disabled_key();
-    OK(p11->C_Finalize(NULL));
+    OK(p11->C_Finalize(nullptr));
     *(int *)has_finished = 1;
     pthread_testcancel();
-    return NULL;
+    return nullptr;
 }
 
 SCENARIO(pending_cancellation) {

@@ -99,7 +99,7 @@ pub fn compile_shared_library(folder: &Folder, name: &str, source: &str, link: &
     let (text, library) = (folder.join(format!("{name}.c")), folder.join(format!("{name}.so")));
     std::fs::write(&text, source).context(text.display())?;
     let mut compiler = Command::new("cc");
-    compiler.args(["-shared", "-fPIC", "-O1", "-o", path(&library), path(&text), link]);
+    compiler.args(["-std=gnu23", "-shared", "-fPIC", "-O1", "-o", path(&library), path(&text), link]);
     compiler.status().context("cc")?.success().then_some(()).context(format!("{name}.c does not compile"))?;
     Ok(path(&library).to_owned())
 }

@@ -22,7 +22,7 @@ int sk_load_resident_keys(const char *pin, void *options, void *keys, size_t *co
 
 int sk_enroll(uint32_t algorithm, const uint8_t *challenge, size_t challenge_count, const char *application, uint8_t flags,
               const char *pin, void *options, struct enrolled **answer) {
-    EVP_PKEY *key = algorithm == ECDSA ? EVP_EC_gen("P-256") : EVP_PKEY_Q_keygen(NULL, NULL, "ED25519");
+    EVP_PKEY *key = algorithm == ECDSA ? EVP_EC_gen("P-256") : EVP_PKEY_Q_keygen(nullptr, nullptr, "ED25519");
     struct enrolled *made = *answer = calloc(1, sizeof *made);
     *made = (struct enrolled){.flags = flags, .public_key = room(65), .signature = room(1)};
     made->handle.count = i2d_PrivateKey(key, &made->handle.at);
@@ -32,20 +32,20 @@ int sk_enroll(uint32_t algorithm, const uint8_t *challenge, size_t challenge_cou
 
 int sk_sign(uint32_t algorithm, const uint8_t *message, size_t message_count, const char *application, const uint8_t *handle,
             size_t handle_count, uint8_t flags, const char *pin, void *options, struct assertion **answer) {
-    if ((flags & PIN) && (pin == NULL || strcmp(pin, "4711") != 0)) return WRONG_PIN;
+    if ((flags & PIN) && (pin == nullptr || strcmp(pin, "4711") != 0)) return WRONG_PIN;
     struct assertion *made = *answer = calloc(1, sizeof *made);
     *made = (struct assertion){.flags = flags & (TOUCH | PIN), .counter = 7, .r = room(72)};
     /* Hash of the application, flags, counter, hash of the message. */
     uint8_t data[32 + 1 + 4 + 32] = {[32] = made->flags, [36] = made->counter};
     SHA256((const uint8_t *)application, strlen(application), data);
     SHA256(message, message_count, data + 37);
-    EVP_PKEY *key = d2i_AutoPrivateKey(NULL, &handle, handle_count);
+    EVP_PKEY *key = d2i_AutoPrivateKey(nullptr, &handle, handle_count);
     EVP_MD_CTX *signer = EVP_MD_CTX_new();
-    if (!EVP_DigestSignInit(signer, NULL, algorithm == ECDSA ? EVP_sha256() : NULL, NULL, key)) return FAILED;
+    if (!EVP_DigestSignInit(signer, nullptr, algorithm == ECDSA ? EVP_sha256() : nullptr, nullptr, key)) return FAILED;
     if (!EVP_DigestSign(signer, made->r.at, &made->r.count, data, sizeof data)) return FAILED;
     if (algorithm != ECDSA) return 0;
     const uint8_t *der = made->r.at;
-    ECDSA_SIG *pair = d2i_ECDSA_SIG(NULL, &der, made->r.count);
+    ECDSA_SIG *pair = d2i_ECDSA_SIG(nullptr, &der, made->r.count);
     made->s = room(32);
     made->r.count = BN_bn2bin(ECDSA_SIG_get0_r(pair), made->r.at);
     made->s.count = BN_bn2bin(ECDSA_SIG_get0_s(pair), made->s.at);
