@@ -1,6 +1,7 @@
+import { defineConfig } from "eslint/config";
 import typescript from "typescript-eslint";
 
-export default typescript.config(
+export default defineConfig(
   { ignores: ["dist", "programs", "src/generated"] },
   typescript.configs.recommended,
   {

@@ -1,4 +1,4 @@
-#!/usr/bin/python3
+#!/usr/bin/env python3
 """Generates src/generated from the .proto files. Needs protoc and Python's protobuf, as `make setup` installs them.
 
 Usage: generate.py [--check]    with --check, change nothing, and exit 1 if a file is out of date

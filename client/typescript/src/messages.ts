@@ -47,7 +47,7 @@ export function encode(type: Type, wire: Wire): Buffer {
 }
 
 export function decode<Message>(type: Type, bytes: Uint8Array): Message {
-  return fromWire(type, type.decode(bytes) as unknown as Wire) as Message;
+  return fromWire(type, type.decode(bytes)) as Message;
 }
 
 /** Throws a TypeError for an unknown field or a wrong type. */

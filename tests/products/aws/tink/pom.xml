@@ -8,7 +8,7 @@
     <dependency>
       <groupId>com.google.crypto.tink</groupId>
       <artifactId>tink-awskms</artifactId>
-      <version>1.11.0</version>
+      <version>2.0.0</version>
     </dependency>
   </dependencies>
 </project>
