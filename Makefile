@@ -13,6 +13,7 @@ unexport ROCKSDB_LIB_DIR
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 TOOLS := $(abspath $(TARGET))/tools
+PYTHON := $(TOOLS)/python/bin/python3
 COMMIT := $(shell git rev-parse HEAD 2>/dev/null || echo none)
 COMMA := ,
 
@@ -91,7 +92,7 @@ generate: setup-generate ## Write the reference pages, the stubs and the copies 
 	CLAVIGER_GENERATE=1 $(CARGO) test $(WORKSPACE) $(PROFILE) --bin claviger command_reference
 	cd client/go && go generate ./...
 	client/python/generate.sh
-	client/typescript/generate.py
+	$(PYTHON) client/typescript/generate.py
 
 .PHONY: doc
 doc: setup-demo ## Build the crates' documentation in target/doc
@@ -99,7 +100,7 @@ doc: setup-demo ## Build the crates' documentation in target/doc
 
 .PHONY: book
 book: setup-book ## Build the manual as a searchable website in target/book, and check its links
-	/usr/bin/python3 tools/book/build.py $(TARGET)
+	$(PYTHON) tools/book/build.py $(TARGET)
 
 .PHONY: deny
 deny: setup-deny ## Check the dependencies' licences, bans and sources
@@ -118,7 +119,7 @@ SCRIPTS = $(shell git grep -l '^.!/usr/bin/env bash' -- ':!*.sh' ':!*.md') deplo
 deploy-check: setup-deploy-check ## Check alert rules, dashboard, compose file, chart and shell scripts
 	$(PROMTOOL) check rules deploy/prometheus/claviger.rules.yml
 	$(PROMTOOL) test rules tests/deploy-check/*.test.yml
-	/usr/bin/python3 tests/deploy-check/check.py $(PROMTOOL)
+	$(PYTHON) tests/deploy-check/check.py $(PROMTOOL)
 	tools/build/copy-version --check
 	$(HELM) lint --strict deploy/helm/claviger --values tests/deploy/all-values.yaml
 	shellcheck $(SCRIPTS)
@@ -273,7 +274,7 @@ jepsen: setup-jepsen $(if $(UPGRADES),$(if $(OLD),,$(OLD_BUILD)/clavigerd)) ## B
 ifdef FOLDER
 	$(BUILT)/jepsen check "$(FOLDER)"
 else
-	$(BUILT)/jepsen run --store $(TARGET)/jepsen $(if $(WORKLOAD),--workload "$(WORKLOAD)") $(if $(NEMESIS),--nemesis "$(NEMESIS)") \
+	PATH="$(dir $(PYTHON)):$$PATH" $(BUILT)/jepsen run --store $(TARGET)/jepsen $(if $(WORKLOAD),--workload "$(WORKLOAD)") $(if $(NEMESIS),--nemesis "$(NEMESIS)") \
 		$(if $(TIME),--time "$(TIME)") $(if $(SEED),--seed "$(SEED)") $(if $(NODES),--nodes "$(NODES)") $(if $(REGIONS),--regions "$(REGIONS)") \
 		$(if $(FROM),--clavigerd "$(FROM)/clavigerd") $(if $(UPGRADES),--old-clavigerd "$(or $(OLD),$(OLD_BUILD))/clavigerd")
 endif
@@ -287,7 +288,7 @@ jepsen-some:
 .PHONY: jepsen-planted
 jepsen-planted: setup-jepsen ## Check that jepsen finds nine planted bugs; 12 minutes (root)
 	$(PROGRAMS)
-	jepsen/find-planted-bugs $(TARGET)
+	PATH="$(dir $(PYTHON)):$$PATH" jepsen/find-planted-bugs $(TARGET)
 
 .PHONY: powercut
 ## N=20 SEED=n ONLY=cuts|liars|damage
@@ -325,7 +326,7 @@ bench: setup-bench release ## What operations cost, beside etcd and OpenBao; 30 
 
 .PHONY: bench-chart
 bench-chart: ## Redraw the manual's chart from the last `make bench`
-	/usr/bin/python3 tools/bench/chart.py $(TARGET)/bench.json docs/speed-openbao.svg
+	python3 tools/bench/chart.py $(TARGET)/bench.json docs/speed-openbao.svg
 
 .PHONY: bench-scale
 ## AGAINST=another clavigerd, to compare the start times

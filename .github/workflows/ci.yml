@@ -23,7 +23,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 150
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-trixie
       # The tests create network namespaces, and mount file systems.
       options: --privileged --init
     steps:
@@ -34,6 +34,16 @@ jobs:
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: client/go/go.mod
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: rustup component add clippy rustfmt
       - run: make ci
 
@@ -64,12 +74,15 @@ jobs:
     runs-on: ubuntu-24.04-arm
     timeout-minutes: 150
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-trixie
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - run: git config --global --add safe.directory "$PWD"
       - run: make test
 

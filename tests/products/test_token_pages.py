@@ -52,7 +52,7 @@ def test_access_keys_and_the_agent(tmp_path: Path) -> None:
 def test_grpc_with_the_command_line_and_grpcio(tmp_path: Path) -> None:
     ask = 'print("grpcio:", channel.unary_unary("/claviger.v1.Roles/GetCaller")(b"", timeout=20))'
     out = run_page(tmp_path, "tokens.md", f"""
-        {{ echo 'import grpc; from pathlib import Path'; cat "$BLOCKS/block.python"; echo '{ask}'; }} | /usr/bin/python3 -""")
+        {{ echo 'import grpc; from pathlib import Path'; cat "$BLOCKS/block.python"; echo '{ask}'; }} | python3 -""")
     assert "\nit works\n" in out and re.search("grpcio: .*example.org/claviger/service/app", out)
 
 
@@ -72,7 +72,7 @@ def test_ci_job_and_the_systemd_refresher(tmp_path: Path) -> None:
     (tmp_path / "start").write_text(f'cd() {{ builtin cd "$@"; echo {jwt} > job.jwt; }}\n')
     unit = re.search("^ExecStart=(.*)", (TOP / "deploy/claviger-issuer@.service").read_text(), re.M)
     refresh = unit[1].replace("%i", "ci").replace("%%", "%").replace("$$", "$")
-    server = "/usr/bin/python3", "-m", "http.server", "--bind", "127.0.0.1", port
+    server = "python3", "-m", "http.server", "--bind", "127.0.0.1", port
     with running(tmp_path / "issuer.log", lambda: requests.get(f"{iss}/jwks").ok, *server):
         out = run_page(tmp_path, "tokens-ci.md", REFRESH_AS_APP.format(name="ci", claim="repository_id") + f"""
             FETCH='curl --fail {iss}/missing' {refresh} || echo "the fetch has failed"

@@ -37,7 +37,10 @@ EVERYTHING: Files = (".",)
 
 # The suites, with the pages whose commands they run.
 HARNESS = source("tests/support/harness", "tests/support/nodes")
-PYTEST: Files = "tests/support/claviger_tests", "tests/support/isolate", "tools/testing/pytest", "tests/protocols/setup", "tests/protocols/requirements.txt"
+PYTEST: Files = (
+    "tests/support/claviger_tests", "tests/support/isolate", "tools/testing/pytest", "tests/requirements.txt",
+    "tests/protocols/setup", "tests/protocols/requirements.txt", ".python-version",
+)
 UPGRADE: Files = "tests/upgrade", "tests/e2e/tests/e2e/upgrade*", "tools/testing/build-old-release", "docs/members.md", "docs/migrating.md", "deploy/runbooks"
 LIBRARIES: Files = (
     "tests/libraries", "client/README.md", "client/examples", "client/go", "client/python",

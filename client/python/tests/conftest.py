@@ -39,7 +39,7 @@ class Authority:
         """Returns the key and the certificate in PEM."""
         key = ed25519.Ed25519PrivateKey.generate() if use_ed25519 else ec.generate_private_key(ec.SECP256R1())
         key = self._key if name == "ca" else key
-        now, day = datetime.datetime.now(datetime.timezone.utc), datetime.timedelta(days=1)
+        now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
         issuer, subject = x509.Name.from_rfc4514_string("CN=ca"), x509.Name.from_rfc4514_string(f"CN={name}")
         builder = x509.CertificateBuilder(
             issuer, subject, key.public_key(), x509.random_serial_number(), now - day, now + day

@@ -13,7 +13,7 @@ from claviger.testing import start_dev_node
 
 @pytest.mark.parametrize("spec", [Client, Crypto])
 def test_a_mock_of_the_blocking_client_returns_no_coroutines(spec: type[Crypto]) -> None:
-    assert not inspect.iscoroutinefunction(inspect.unwrap(spec.decrypt))  # the check of Python 3.13's Mock
+    assert not inspect.iscoroutinefunction(inspect.unwrap(spec.decrypt))  # the check that Mock makes
     for client in (mock.Mock(spec=spec), mock.create_autospec(spec, instance=True)):
         client.decrypt.return_value = b"text"
         assert client.decrypt("a", b"") == b"text"

@@ -41,8 +41,8 @@ pub fn list_missing(workloads: &[Workload], nemeses: &[Nemesis]) -> Vec<String> 
     }
     let absent = programs.iter().filter(|(program, _)| !is_installed(program));
     missing.extend(absent.map(|(program, package)| format!("{program}, of the package {package}")));
-    if run_tool(Command::new("/usr/bin/python3").args(["-c", "import grpc, google.protobuf"]), "").is_err() {
-        missing.push("grpcio for /usr/bin/python3, of the packages python3-grpcio and python3-protobuf".into());
+    if run_tool(Command::new("python3").args(["-c", "import grpc, google.protobuf"]), "").is_err() {
+        missing.push("python3 with grpcio and protobuf, which `make jepsen` provides".into());
     }
     if missing.is_empty() {
         let trial = run_tool(Command::new("unshare").args(["--net", "nft", "--file", "-"]), TRIAL_RULES);

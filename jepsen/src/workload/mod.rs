@@ -31,8 +31,8 @@ pub const PLAINTEXT: &str = "canary-plaintext-7f3a9c51e8d2";
 /// The 32 bytes of the key that the KMIP client fetches. The checker `logs` searches for them.
 pub const KEY_MATERIAL: &str = "canary-key-material-5b0e47c19a6d";
 
-/// The Python of the distribution, which has its grpcio.
-const PYTHON: &str = "/usr/bin/python3";
+/// `make jepsen` puts a Python with grpcio first on the path.
+const PYTHON: &str = "python3";
 const CLIENTS_LOG: &str = "clients.log";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]

@@ -48,7 +48,7 @@ echo test | claviger verify --key firmware --version 2 --signature <(tail -n 1 s
 as root
 claviger operator snapshot save --out snapshot
 read_snapshot() {
-  /usr/bin/python3 -B "$TOP/docs/vectors/read.py" snapshot --share shares/ada.share people/ada.custodian \
+  python3 -B "$TOP/docs/vectors/read.py" snapshot --share shares/ada.share people/ada.custodian \
     --share shares/ben.share people/ben.custodian "$@"
 }
 read_snapshot > keys.txt

@@ -16,7 +16,7 @@ grep service/release shown
 run_job() {
   mkdir "$1"
   cp release.txt "$1"
-  /usr/bin/python3 - "$2" > "$1/steps.sh" <<'END'
+  python3 - "$2" > "$1/steps.sh" <<'END'
 import re, shlex, sys, yaml
 page = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", open("tokens-ci.md").read(), re.S)[int(sys.argv[1])])
 job = page.get("jobs", page)["release"]

@@ -4,24 +4,20 @@ import copy
 import functools
 import inspect
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, Self
 
 from google.protobuf.message import Message
 
-from ._client import AsyncClient, Response
+from ._client import AsyncClient
 from ._config import Config
 from ._transport import BlockingTransport
-
-P = ParamSpec("P")
-T = TypeVar("T")
-Self = TypeVar("Self", bound="Client")
 
 
 class _BlockingCalls(AsyncClient):
     _transport = BlockingTransport()
 
 
-def _run(coroutine: Coroutine[Any, Any, T]) -> T:
+def _run[T](coroutine: Coroutine[Any, Any, T]) -> T:
     try:
         coroutine.send(None)
     except StopIteration as stop:
@@ -30,14 +26,14 @@ def _run(coroutine: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("a blocking call was suspended")
 
 
-def _blocking(
+def _blocking[**P, T](
     method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate["Client", P], T]:
-    def run(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
+) -> Callable[Concatenate[Client, P], T]:
+    def run(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return _run(method(self._calls, *args, **kwargs))
 
     functools.update_wrapper(run, method)
-    # From Python 3.13 on, `Mock(spec=Client)` follows `__wrapped__`, and would return coroutines.
+    # `Mock(spec=Client)` follows `__wrapped__`, and would return coroutines.
     del vars(run)["__wrapped__"]
     vars(run)["__signature__"] = inspect.signature(method)
     return run
@@ -50,13 +46,13 @@ class Client:
         """Reads the files, but does not connect yet. Without `config` it uses the `CLAVIGER_*` variables."""
         self._calls = _BlockingCalls(config)
 
-    def __enter__(self: Self) -> Self:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_exception: object) -> None:
         self.close()
 
-    def with_options(self: Self, *, timeout: float | None = None, request_id: str | None = None) -> Self:
+    def with_options(self, *, timeout: float | None = None, request_id: str | None = None) -> Self:
         """A cheap view of this client with a timeout or an id for the audit log. See `AsyncClient.with_options`."""
         view = copy.copy(self)
         view._calls = self._calls.with_options(timeout=timeout, request_id=request_id)
@@ -71,7 +67,7 @@ class Client:
         """From now on every answer reflects at least `revision`, which another program has seen."""
         self._calls.at_least(revision)
 
-    def call(self, request: Message, response_type: type[Response]) -> Response:
+    def call[Response: Message](self, request: Message, response_type: type[Response]) -> Response:
         """Makes any unary call of `claviger.v1`. The RPC's `option (retry)` decides whether it is repeated."""
         return _run(self._calls.call(request, response_type))
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from time import monotonic
-from typing import Any, TypeVar
+from typing import Any, Self
 
 from google.protobuf.message import Message
 
@@ -30,9 +30,6 @@ from ._streams import (
 from ._transport import AsyncioTransport, Transport
 from .v1 import crypto_pb2 as crypto
 from .v1 import keys_pb2 as keys
-
-Response = TypeVar("Response", bound=Message)
-Self = TypeVar("Self", bound="AsyncClient")
 
 # With less time left, a further call might end with the deadline instead of the node's reason.
 _ROTATION_SECONDS_LEFT_MIN = 1.5
@@ -64,7 +61,7 @@ class AsyncClient:
         self._cluster = Cluster(config, self._transport)
         self._options = CallOptions()
 
-    async def __aenter__(self: Self) -> Self:
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_exception: object) -> None:
@@ -74,7 +71,7 @@ class AsyncClient:
         """Closes the connections. Requests that a node already has may still end."""
         await self._cluster.close()
 
-    def with_options(self: Self, *, timeout: float | None = None, request_id: str | None = None) -> Self:
+    def with_options(self, *, timeout: float | None = None, request_id: str | None = None) -> Self:
         """A cheap view of this client, with the same connections. Closing either one closes both.
 
         `timeout`, in seconds, replaces the configured deadline for each call. `request_id` is sent as `x-request-id`
@@ -103,7 +100,7 @@ class AsyncClient:
             raise RefusedError("a revision is an unsigned number of 64 bits", "bad_request")
         self._cluster.require(revision)
 
-    async def call(self, request: Message, response_type: type[Response]) -> Response:
+    async def call[Response: Message](self, request: Message, response_type: type[Response]) -> Response:
         """Makes any unary call of `claviger.v1`. The RPC's `option (retry)` decides whether it is repeated."""
         if (expected := find_method(request.DESCRIPTOR).response_name) != response_type.DESCRIPTOR.full_name:
             raise TypeError(f"the response to this request is {expected}")
@@ -362,13 +359,13 @@ class AsyncClient:
         while await self._transport.run(lambda: cipher.copy_some(source, destination)):
             pass
 
-    def _start_timeout(self) -> "AsyncClient":
+    def _start_timeout(self) -> AsyncClient:
         """A view for a method with several requests, which all count against one `timeout`."""
         view = copy.copy(self)
         view._options = replace(self._options, began=monotonic())
         return view
 
-    def _call(self, request: Message, response_type: type[Response]) -> Awaitable[Response]:
+    def _call[Response: Message](self, request: Message, response_type: type[Response]) -> Awaitable[Response]:
         return self._cluster.call(request, response_type, self._options)
 
     async def _call_batch(self, items: Iterable[Message], request_type: Any, response_type: Any) -> list[Any]:
@@ -401,7 +398,7 @@ class AsyncClient:
         return _with_context(request, item.context)
 
 
-def _with_context(request: Response, context: Context) -> Response:
+def _with_context[Response: Message](request: Response, context: Context) -> Response:
     if context:
         for name, value in context.items():
             request.context.add(name=name, value=_text(name, value))  # type: ignore[attr-defined]

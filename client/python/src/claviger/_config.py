@@ -48,7 +48,7 @@ class Config:
             raise ConfigError("the deadline must be above 0 and at most 600 s; CLAVIGER_DEADLINE_MS is in milliseconds")
 
     @classmethod
-    def from_env(cls, env: Mapping[str, str] = os.environ) -> "Config":
+    def from_env(cls, env: Mapping[str, str] = os.environ) -> Config:
         """Reads the `CLAVIGER_*` variables, as the command `claviger` does. An empty variable counts as unset."""
         deadline_ms = env.get("CLAVIGER_DEADLINE_MS", "").strip() or "10000"
         if not re.fullmatch("[0-9]{1,9}", deadline_ms):

@@ -53,7 +53,7 @@ class Endpoint:
     failed_connects: int = 0
     budget_full_at: float = 0.0
 
-    def may_be_other_node(self, other: "Endpoint") -> bool:
+    def may_be_other_node(self, other: Endpoint) -> bool:
         """One IPv4 and one IPv6 address of a name, as `localhost` has them, usually belong to a single node."""
         if self.address != other.address:
             return True

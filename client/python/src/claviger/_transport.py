@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Collection
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 import grpc.aio
@@ -20,7 +20,6 @@ from ._fork import delay_forks
 from ._gevent import is_gevent_active, run_in_native_thread, use_native_locks
 from ._handshake import Target
 
-T = TypeVar("T")
 Loop = asyncio.AbstractEventLoop | None
 Answer = tuple[Any, bool]  # the response, and whether its node is cut off from the leader
 
@@ -48,7 +47,7 @@ class BlockingTransport:
         else:
             time.sleep(seconds)
 
-    async def run(self, function: Callable[[], T]) -> T:
+    async def run[T](self, function: Callable[[], T]) -> T:
         return function()
 
 
@@ -76,7 +75,7 @@ class AsyncioTransport:
             for waiter in waiters:
                 waiter.cancel()  # its thread runs on, and must not call back into a loop that has ended
 
-    async def run(self, function: Callable[[], T]) -> T:
+    async def run[T](self, function: Callable[[], T]) -> T:
         return await asyncio.to_thread(function)
 
 
@@ -100,7 +99,7 @@ def running_future() -> Future[Any]:
     return future
 
 
-def start_thread(function: Callable[[], T], future: Future[T]) -> None:
+def start_thread[T](function: Callable[[], T], future: Future[T]) -> None:
     """Unlike an executor's thread, this one does not delay the end of the program."""
 
     def run() -> None:

@@ -256,8 +256,8 @@ fn refuses_an_audit_log_that_ends_before_the_page_that_a_snapshot_knows() {
     );
 }
 
-/// The one that has the modules which .ci/setup installs: another may come first on the path.
-const PYTHON: &str = "/usr/bin/python3";
+/// `tools/build/cargo` puts the one with the modules of tests/requirements.txt first on the path.
+const PYTHON: &str = "python3";
 
 /// Runs a program of docs/vectors, which share no code with ours.
 fn independently(folder: &Path, words: &[&str]) -> Vec<u8> {

@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 const KEY: &str = "tenants/default/keys/shown";
-/// The interpreter that has the modules which .ci/setup installs. Another one may come first on the path.
-const PYTHON: &str = "/usr/bin/python3";
+/// `tools/build/cargo` puts the one with the modules of tests/requirements.txt first on the path.
+const PYTHON: &str = "python3";
 
 struct DevNodeFixture {
     node: Process,

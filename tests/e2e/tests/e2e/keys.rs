@@ -125,7 +125,7 @@ fn keys_of_other_tools_import_directly_or_as_the_error_advises() {
         import() { admin key import "$1" "$2" -a "$1" --wrapping-key wrapper; }
         same() { app key public $1 | cmp - <(openssl pkey -in $2 -pubout); }
         advised() { refused "$1" import $2 $3; eval "import $2 $(grep -o '<([^)]*)' said | sed "s/FILE/$3 ${4:-}/")"; }
-        jwk() { /usr/bin/python3 -c 'import jwt, sys
+        jwk() { python3 -c 'import jwt, sys
 kind = jwt.algorithms.get_default_algorithms()[sys.argv[1]]
 print(kind.to_jwk(kind.prepare_key(sys.stdin.read())))' $1; }
 
@@ -170,7 +170,7 @@ fn keys_that_were_stored_in_format_2_open_also_without_claviger() {
         admin operator snapshot save --out now.snapshot
         for name in short long; do
             app decrypt -k portable -c year=2026 $name.clav | cmp - $name.txt
-            /usr/bin/python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key --context year=2026 --decrypt $name.clav | cmp - $name.txt
+            python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key --context year=2026 --decrypt $name.clav | cmp - $name.txt
         done
         for file in *.sig; do app verify -k ${file%.sig} -s $file short.txt; done
         for file in *.pub; do app key public ${file%.pub} | cmp - $file; done
@@ -200,7 +200,7 @@ fn python_reader_opens_bound_streams_and_distinguishes_keys_with_one_id() {
         seq 100000 > long
         for key in generated twin1 twin2; do app encrypt -k $key -c year=2026 long -o $key.clav; done
         admin operator snapshot save --out now.snapshot
-        reader() { /usr/bin/python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key "$@"; }
+        reader() { python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key "$@"; }
         for file in *.clav; do
             [ $(od -An -j75 -N1 -tu1 $file) = 1 ]
             reader --context year=2026 --decrypt $file | cmp - long
@@ -221,7 +221,7 @@ fn data_stored_at_feature_level_7_still_opens() {
         admin operator snapshot save --out now.snapshot
         for key in plain portable; do
             app decrypt -k $key -c year=2026 $key.clav | cmp - long.txt
-            /usr/bin/python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key --context year=2026 --decrypt $key.clav | cmp - long.txt
+            python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key --context year=2026 --decrypt $key.clav | cmp - long.txt
         done
         app key public tokens --format jwks | cmp - tokens.jwks
         admin tenant get acme --output json | jq --exit-status --slurpfile kept tenant.json 'contains($kept[0] | del(.revision))'
@@ -248,7 +248,7 @@ fn grants_and_audit_records_of_teams_still_open() {
         admin audit search --since 2026-12-01 --operation DeleteRole > deleted.txt
         grep 'ns/gone/sa/job.*took decrypt tenants/shop/keys/old-\*' deleted.txt
         admin operator snapshot save --out now.snapshot
-        /usr/bin/python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key --audit log/* > read.txt
+        python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key --audit log/* > read.txt
         grep 'tenants/shop/keys/orders-eu outcome 2 from 127.0.0.1 .* version 1 tenant' read.txt
     "#,
     );
@@ -334,7 +334,7 @@ fn stored_waiting_rotation_finishes_after_a_backup() {
         admin operator snapshot save --out now.snapshot
         admin key rotate orders --output json | jq --exit-status '.key.primary_version == 2'
         echo text | app encrypt -k orders -o text.clav
-        /usr/bin/python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key --decrypt text.clav | grep -x text
+        python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key --decrypt text.clav | grep -x text
     "#;
     run_bash_script_expecting_success(&folder, script);
 }
@@ -551,7 +551,7 @@ assert jwt.decode(token, key.key, algorithms=[sys.argv[1]]) == {"sub": "app"}'
                 printf %s.%s $header "$(printf '{"sub":"app"}' | part)" > signed
                 app sign -k $key --version $version --format jws signed > signature
                 echo "$(cat signed).$(cat signature)" > token
-                /usr/bin/python3 -c "$verify" $alg
+                python3 -c "$verify" $alg
                 app verify -k $key -s signature signed
             done
         done

@@ -24,7 +24,7 @@ impl S3Bucket {
         let moto = binary("claviger-backup")?.with_file_name("../tools/moto");
         moto.is_dir().then_some(()).context(format!("{} is missing; run `make setup` first", moto.display()))?;
         let address = ports::free()?;
-        let mut command = Command::new("/usr/bin/python3");
+        let mut command = Command::new("python3");
         command.args(["-m", "moto.server", "-H", "127.0.0.1", "-p", &address.port().to_string()]);
         let process = Process::start(folder, "moto", command.env("PYTHONPATH", moto))?;
         let bucket = S3Bucket { address, process };
