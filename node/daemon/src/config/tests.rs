@@ -399,6 +399,16 @@ fn every_released_setting_of_a_key_program_means_what_it_did() {
     assert!(list_settings(section).iter().all(|setting| today.contains(setting)), "{today:?}");
 }
 
+/// The file of released settings cannot hold these two: it has an HSM, which a witness refuses, and it sets Raft's times itself.
+#[test]
+fn the_released_settings_for_regions_mean_what_they_did() {
+    let variables = [("CLAVIGERD_NODE_WITNESS", "true"), ("CLAVIGERD_RAFT_ROUND_TRIP_MS", "200")];
+    let today = parse_config(GOOD, &variables).unwrap().to_string();
+
+    assert!(today.contains("witness = true"), "{today}");
+    assert!(today.contains("heartbeat_ms = 200"), "{today}");
+}
+
 #[test]
 fn every_released_setting_can_be_given_by_its_variable() {
     let text = |value: &toml::Value| match value {

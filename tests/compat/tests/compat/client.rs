@@ -1,4 +1,4 @@
-//! Programs that were written for a release must still compile. This file uses every name that 0.1.0 to 0.5.0
+//! Programs that were written for a release must still compile. This file uses every name that 0.1.0 to 0.6.0
 //! exported, as programs do. Nothing here is run: the compiler is the test.
 
 #![allow(dead_code, reason = "it is compiled, not run")]
@@ -6,11 +6,12 @@
 use bytes::Bytes;
 use claviger_client::{
     AuditFeed, AuditMatches, AuditTail, BATCH_BYTES_MAX, BATCH_ITEMS_MAX, CIPHERTEXT_EXTRA_BYTES, Client, Config,
-    ConfigError, ConnectFailed, Each, Endpoint, Endpoints, Error, Files, LoginToken, NewCredential, NodeIdentity,
-    PLAINTEXT_BYTES_MAX, Pipeline, PipelineAnswer, PipelineAnswers, PipelineAsks, PipelineDone, Refusal,
+    ConfigError, ConnectFailed, Detail, Each, Endpoint, Endpoints, Error, Files, LoginToken, NewCredential,
+    NodeIdentity, PLAINTEXT_BYTES_MAX, Pipeline, PipelineAnswer, PipelineAnswers, PipelineAsks, PipelineDone, Refusal,
     STREAM_HEADER_BYTES, SecretText, SnapshotPieces, StreamDone, StreamError, TokenConfig, Tried, Unconfirmed, Why,
     jws_signature, message, v1,
 };
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -316,6 +317,23 @@ async fn use_calls_of_feature_level_9(client: &Client) -> Result<(), Error> {
     let _: bool = client.confirm_backup(&[0; 32], v1::BackupPoint::default()).await?;
     let _: Option<v1::GetBackupStatusResponse> = client.backup_status().await?;
     Ok(())
+}
+
+async fn use_calls_of_feature_level_10(client: &Client, problem: v1::BackupProblem) -> Result<(), Error> {
+    let _: Each<v1::SignResponse> = client.sign_batch(vec![v1::SignVersionRequest::default()]).await?;
+    let _: v1::CreateJoinTicketResponse = client.create_witness_ticket(5_u64, 60_u32).await?;
+    let _: v1::SetMemberRoleResponse = client.demote_voters(&[1_u64]).await?;
+    let _: v1::TransferLeaderResponse = client.transfer_leader_to(2_u64).await?;
+    let _: bool = client.confirm_backup_with_problem(&[0; 32], v1::BackupPoint::default(), problem).await?;
+    let _: bool = client.is_serving_current_data().await?;
+    let _: Client = client.for_leaked_versions().with_creation_time(1_u64).with_login_lifetime(Duration::from_secs(60));
+    Ok(())
+}
+
+fn read_error_details(error: &Error, tried: &Tried) -> Option<&'static str> {
+    let metadata: BTreeMap<String, String> = error.metadata();
+    let _: Option<String> = error.approval_request();
+    error.detail().or(tried.detail()).or(Detail::from_metadata(&metadata)).map(Detail::as_str)
 }
 
 fn copy_for_a_child_process(client: &Client) -> Client {

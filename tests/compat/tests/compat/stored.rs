@@ -17,7 +17,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// Formats whose archives are kept.
-const FORMATS: [&str; 4] = ["format-1", "format-3", "format-4", "format-5"];
+const FORMATS: [&str; 5] = ["format-1", "format-3", "format-4", "format-5", "format-6"];
 
 /// Unpacks an archive; answers where it lies.
 fn unpacked(folder: &Folder, format: &str, name: &str) -> PathBuf {
@@ -121,8 +121,12 @@ struct Cluster {
 
 impl Cluster {
     fn unpack(format: &str) -> Cluster {
+        Cluster::unpack_archive(format, "cluster")
+    }
+
+    fn unpack_archive(format: &str, name: &str) -> Cluster {
         let outer = Folder::new("released").unwrap();
-        let folder = unpacked(&outer, format, "cluster");
+        let folder = unpacked(&outer, format, name);
         Cluster { outer, folder, callers: Vec::new(), nodes: Vec::new() }
     }
 
@@ -184,6 +188,27 @@ fn a_cluster_of_every_release_opens_whole() {
         assert_eq!(answers_are_the_same(&cluster.folder.join("answers/online"), |who| cluster.caller(who)), 7);
         everything_decrypts(&cluster);
     }
+}
+
+#[test]
+fn a_learner_a_witness_and_the_rules_of_feature_level_10_open() {
+    let mut cluster = Cluster::unpack_archive("format-6", "level-10");
+    let peers: Vec<_> = (1..=3).map(|id| (id, ports::free().unwrap())).collect();
+    peers.iter().for_each(|(id, _)| cluster.start(*id, &peers));
+    let (me, app, folder) = (cluster.caller("me"), cluster.caller("app"), &cluster.folder);
+
+    let learner = cluster.callers[1].to_string();
+    until_done(&me, &["role", "list", "--addr", &learner], SETTLED_WITHIN);
+    assert_eq!(answers_are_the_same(&folder.join("answers"), |who| cluster.caller(who)), 5);
+    decrypts(&app, folder, &["--key", "orders", "cut-off.clav"], "message");
+    app.must(&["verify", "--key", "root-ca", "--version", "1", "--signature", "old.sig", "message"]).unwrap();
+
+    let members = me.run(&["operator", "members"]).unwrap();
+    assert!(members.text().contains("witness"), "{}", members.text());
+
+    let search = ["--output", "json", "audit", "search", "--since", "2026-12-01", "--operation", "Encrypt"];
+    let records = me.must(&[&search[..], &["--addr", &learner]].concat()).unwrap();
+    assert!(records.text().contains(r#""cut_off":true"#), "{}", records.text());
 }
 
 fn everything_decrypts(cluster: &Cluster) {
