@@ -799,7 +799,7 @@ type ReadAuditResponse struct {
 	Scanned uint64 `protobuf:"varint,5,opt,name=scanned,proto3" json:"scanned,omitempty"`
 	// True if `cursor` is at the end of the log. If you did not set `follow`, this is the last message.
 	AtEnd bool `protobuf:"varint,6,opt,name=at_end,json=atEnd,proto3" json:"at_end,omitempty"`
-	// The nodes of the cluster. Each node has its own audit log.
+	// The nodes of the cluster, without witnesses. Each node has its own audit log.
 	Members []uint64 `protobuf:"varint,7,rep,packed,name=members,proto3" json:"members,omitempty"`
 	// Where the log began when the call started. Nodes before 0.5.0 set neither this field nor the next.
 	LogStart *AuditLogStart `protobuf:"bytes,8,opt,name=log_start,json=logStart,proto3" json:"log_start,omitempty"`

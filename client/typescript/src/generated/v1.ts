@@ -473,7 +473,7 @@ export interface ReadAuditResponse {
   scanned: bigint;
   /** True if `cursor` is at the end of the log. If you did not set `follow`, this is the last message. */
   atEnd: boolean;
-  /** The nodes of the cluster. Each node has its own audit log. */
+  /** The nodes of the cluster, without witnesses. Each node has its own audit log. */
   members: bigint[];
   /** Where the log began when the call started. Nodes before 0.5.0 set neither this field nor the next. */
   logStart?: AuditLogStart;

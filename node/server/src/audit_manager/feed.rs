@@ -67,7 +67,7 @@ pub struct AuditBatch {
     pub scanned: u64,
     /// True if the log had no more records that could match.
     pub at_end: bool,
-    /// The nodes of the cluster, without retired ones.
+    /// The nodes of the cluster, without retired ones and witnesses.
     pub members: Vec<NodeId>,
     pub retired_members: Vec<NodeId>,
     pub log_start: LogStart,
@@ -190,7 +190,9 @@ impl AuditFeed {
         self.authorize_again().await?;
 
         let service = &self.audit.service;
-        let members = service.ledger.member_list().map_or_else(Vec::new, |list| list.members);
+        let mut members = service.ledger.member_list().map_or_else(Vec::new, |list| list.members);
+        // A witness never opens, so it uses no key, and cannot serve its log.
+        members.retain(|member| !member.disk.is_witness());
         let retired = members.iter().filter(|member| member.role == MemberRole::Retired).map(|member| member.node);
         let members = members.iter().filter(|member| member.role != MemberRole::Retired).map(|member| member.node);
         Ok(Some(AuditBatch {

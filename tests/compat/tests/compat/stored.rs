@@ -207,7 +207,7 @@ fn a_learner_a_witness_and_the_rules_of_feature_level_10_open() {
     assert!(members.text().contains("witness"), "{}", members.text());
 
     let search = ["--output", "json", "audit", "search", "--since", "2026-12-01", "--operation", "Encrypt"];
-    let records = me.must(&[&search[..], &["--addr", &learner]].concat()).unwrap();
+    let records = me.must(&search).unwrap();
     assert!(records.text().contains(r#""cut_off":true"#), "{}", records.text());
 }
 

@@ -177,8 +177,30 @@ fn ticket_makes_a_witness_that_votes_but_takes_neither_shares_nor_the_lead() {
         cluster.cli_as(&cluster.operator).must_line("operator status --wait 20").unwrap();
         assert_is_sealed_witness(&cluster, JOINED).await;
 
+        check_audit_commands_leave_the_witness_out(&cluster, JOINED);
         check_witness_refuses_slot_keys(&mut cluster, JOINED).await;
     });
+}
+
+/// A plan gives operators the witness's address too.
+fn check_audit_commands_leave_the_witness_out(cluster: &ProcessCluster, witness: u64) {
+    let address_of = |node| cluster.node(node).unwrap().client_address().to_string();
+    let addresses = [1, 2, 3, witness].map(address_of).join(",");
+    let root = cluster.cli_as(&cluster.administrator).with("CLAVIGER_ADDR", addresses);
+
+    root.must_line("audit search --since 1h").unwrap();
+    let (cursor, out) = (cluster.folder.join("feed.cursor"), cluster.folder.join("feed.jsonl"));
+    let feed = root.must(&["audit", "tail", "--cursor", path(&cursor), "--out", path(&out)]).unwrap();
+    assert_eq!(feed.stderr, "");
+
+    let report = root.must_line("report --output json").unwrap().json().unwrap();
+    let lines = report["lines"].as_array().unwrap();
+    let retention = lines.iter().find(|line| line["id"] == "log_retention").unwrap();
+    assert_eq!(retention["status"], "shown", "{retention}");
+
+    let alone = root.run_line(&format!("audit tail --follow --addr {}", address_of(witness))).unwrap();
+    assert_ne!(alone.code, 0);
+    assert!(alone.stderr.contains("witness"), "{alone:?}");
 }
 
 /// The node's configuration does not say that it is a witness. Only its disk does.

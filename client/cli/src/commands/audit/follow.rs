@@ -114,12 +114,16 @@ impl LogFollower {
             return None;
         }
 
+        let has_several_addresses = self.addresses.len() > 1;
         let mut events = Vec::new();
         for (index, report) in reports {
             let address = &mut self.addresses[index];
             match report {
                 Report::Interrupted(failure) => {
-                    if address.interruption.as_ref().is_none_or(|known| known.reason != failure.reason) {
+                    // An operator's addresses include the witness, whose log is not needed.
+                    let is_expected = has_several_addresses && failure.detail() == Some(Detail::Witness);
+                    let is_new = address.interruption.as_ref().is_none_or(|known| known.reason != failure.reason);
+                    if is_new && !is_expected {
                         // Remove the "unreachable" prefix, because other nodes may still answer.
                         let message = failure.message.trim_start_matches(&format!("{}: ", Why::Unreachable));
                         warn(&format!("{}: {message}", address.endpoint));
@@ -221,6 +225,10 @@ impl AddressReader {
     #[expect(clippy::result_large_err, reason = "it returns once for each stream")]
     async fn identify_node_and_read(&mut self) -> Result<(), Report> {
         let status = self.client.seal_status().await.map_err(|error| self.classify(error.into()))?;
+        if status.witness {
+            let message = format!("node {} is a witness, and serves no audit log", status.node);
+            return Err(Report::Interrupted(Error::Unavailable { why: Why::Other, message, tried: Vec::new() }.into()));
+        }
         let Some(mut position) = self.replace_position(status.node, None) else {
             return Err(Report::Interrupted(Failure::new(format!(
                 "node {} is already being read at another address",

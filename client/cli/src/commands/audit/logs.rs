@@ -177,7 +177,7 @@ impl MergedLogs {
     }
 }
 
-/// The current and former members of the cluster. Each of them has written an audit log.
+/// The current and former members of the cluster. Witnesses do not count, because they use no key, and cannot serve a log.
 #[derive(Default)]
 pub(super) struct Members {
     pub present: BTreeSet<u64>,
@@ -187,7 +187,7 @@ pub(super) struct Members {
 impl Members {
     pub fn from_status(status: &v1::GetClusterStatusResponse) -> Members {
         let mut members = Members::default();
-        for member in &status.nodes {
+        for member in status.nodes.iter().filter(|member| !member.witness) {
             match member.wanted() {
                 v1::MemberRole::Retired => members.retired.insert(member.node),
                 _ => members.present.insert(member.node),

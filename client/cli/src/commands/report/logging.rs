@@ -18,11 +18,17 @@ pub fn evidence_lines(facts: &ClusterFacts) -> Vec<EvidenceLine> {
     ]
 }
 
+/// A witness uses no key, and neither signs nor serves a log.
+fn list_members_with_logs(facts: &ClusterFacts) -> Vec<&v1::NodeStatus> {
+    facts.members.iter().filter(|member| !member.witness).collect()
+}
+
 fn signed_logs_evidence(facts: &ClusterFacts) -> EvidenceLine {
+    let members = list_members_with_logs(facts);
     let heads =
         VerifiedCluster::from_proof(facts.approvals.cluster_proof()).map(|cluster| cluster.heads).unwrap_or_default();
     let head_of = |member: &v1::NodeStatus| heads.iter().find(|head| head.node.0 == member.node);
-    let count = facts.members.iter().filter_map(head_of).count();
+    let count = members.iter().copied().filter_map(head_of).count();
 
     let row = |member: &v1::NodeStatus| match head_of(member) {
         Some(head) => {
@@ -39,7 +45,7 @@ fn signed_logs_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let finding = format!(
         "The cluster holds a valid signature of the log of {count} of {}. Keep this report: its hashes reveal a later change of \
          these records. The command verifies a whole log, on its node's host.",
-        pluralize(facts.members.len(), "node")
+        pluralize(members.len(), "node")
     );
 
     let line = EvidenceLine::new(
@@ -53,9 +59,9 @@ fn signed_logs_evidence(facts: &ClusterFacts) -> EvidenceLine {
             ..Controls::NONE
         },
     )
-    .with_status_and_finding(count == facts.members.len(), finding)
+    .with_status_and_finding(count == members.len(), finding)
     .with_command("claviger audit verify --cert /etc/claviger/tls/peer.pem /var/lib/claviger/files/audit-*")
-    .with_details_table(&["node", "record", "signed", "hash"], facts.members.iter().map(row));
+    .with_details_table(&["node", "record", "signed", "hash"], members.into_iter().map(row));
     facts.add_log_coverage_to_line(line)
 }
 
@@ -81,7 +87,7 @@ fn log_retention_evidence(facts: &ClusterFacts) -> EvidenceLine {
         "Members have removed no audit record younger than a year",
         Controls { pci_dss: "10.5.1", iso_27001: "A.8.15", ..Controls::NONE },
     )
-    .with_status_and_finding(short == 0 && facts.oldest.len() >= facts.members.len(), finding)
+    .with_status_and_finding(short == 0 && facts.oldest.len() >= list_members_with_logs(facts).len(), finding)
     .with_since(facts.oldest.iter().map(|record| to_unix_ms(record.time.as_ref())).min())
     .with_command("claviger audit search --since 1970-01-01 | head")
     .with_details_table(&["node", "oldest record", "written"], facts.oldest.iter().map(row));
