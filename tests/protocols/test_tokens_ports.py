@@ -73,7 +73,7 @@ def encrypt(connection: http.client.HTTPSConnection, token: str) -> int:
 
 def read_until_closed(stream: ssl.SSLSocket) -> None:
     """Raises an error if it stays silent and open for 20 s."""
-    with stream, contextlib.suppress(ConnectionResetError, ssl.SSLEOFError):
+    with stream, contextlib.suppress(ConnectionError, ssl.SSLEOFError):
         while stream.recv(4096):
             pass
 
