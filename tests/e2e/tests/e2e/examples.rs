@@ -4,6 +4,7 @@ use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::dev_node::{DevBanner, spawn_dev_node, wait_until_open_and_parse_banner};
 use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, ensure_key};
 use claviger_harness::folder::Folder;
+use claviger_harness::pki::{TestCredentials, identity_uri, path};
 use claviger_harness::process::Process;
 use claviger_harness::tool::{Tool, example_path};
 use std::path::PathBuf;
@@ -124,11 +125,35 @@ with tempfile.TemporaryDirectory() as folder:
         caller.encrypt(sys.argv[3], b"x", {})
 "#;
 
+/// The grpcio wheels do not support Ed25519. These are the commands of the Python library's README.
+fn reissue_with_p256(cluster: &ProcessCluster, old: &TestCredentials, uri: &str) {
+    let (request, prefix) = (old.cert.with_extension("csr"), old.cert.with_extension(""));
+    let mut openssl = Command::new("openssl");
+    openssl.args("req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=new".split(' '));
+    assert!(openssl.args(["-keyout", path(&old.key), "-out", path(&request)]).status().unwrap().success());
+
+    std::fs::remove_file(&old.cert).unwrap();
+    let ca = cluster.callers.cert_path().with_file_name("");
+    let issue = format!(
+        "cert issue --ca {} --csr {} --out {} --uri {uri} --ip 127.0.0.1",
+        path(&ca),
+        path(&request),
+        path(&prefix)
+    );
+    cluster.cli_as(&cluster.operator).must_line(&issue).unwrap();
+}
+
 #[test]
 #[ignore = "needs grpcio and protoc: make test-external"]
 fn plain_grpc_client_fails_over_from_a_sealed_node_that_then_hangs() {
     block_on_test_with_timeout(async {
-        let cluster = ProcessCluster::start_open(3, "plain-grpc").await.unwrap();
+        let mut cluster = ProcessCluster::prepare_without_starting(3, "plain-grpc").unwrap();
+        for node in &cluster.nodes {
+            reissue_with_p256(&cluster, &node.settings.callers.1, &identity_uri("node", &node.id().to_string()));
+        }
+        reissue_with_p256(&cluster, &cluster.service, &identity_uri("service", "billing"));
+        cluster.start_open_and_grant_roles().await.unwrap();
+
         ensure_key(&cluster, TEST_KEY).await.unwrap();
         cluster.cli_at_node_as(2, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
         let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.client_address().to_string()).collect();
