@@ -3,6 +3,8 @@
 
 import assert from "node:assert";
 import { readFileSync } from "node:fs";
+import { isIP } from "node:net";
+import { checkServerIdentity } from "node:tls";
 import { promisify } from "node:util";
 import grpc from "@grpc/grpc-js";
 import { loadSync } from "@grpc/proto-loader";
@@ -52,8 +54,13 @@ const addresses = getVariable("CLAVIGER_ADDR").split(/[,;]/);
 // Reads the files each time, because the certificate may have been renewed.
 function connect() {
   const [ca, key, certificate] = ["CLAVIGER_CA", "CLAVIGER_KEY_FILE", "CLAVIGER_CERT"].map((variable) => readFileSync(getVariable(variable)));
+  // Node refuses an IP address as the TLS server name, which grpc-js would send. Send a placeholder, and check the address.
+  const host = addresses[0].replace(/:\d+$/, "").replace(/^\[(.*)\]$/, "$1");
+  const verification = isIP(host) ? { checkServerIdentity: (_, shown) => checkServerIdentity(host, shown) } : {};
+
   // gRPC takes one address. If its DNS name leads to several nodes, the service config retries at the next one.
-  return new Crypto(addresses[0], grpc.credentials.createSsl(ca, key, certificate), {
+  return new Crypto(addresses[0], grpc.credentials.createSsl(ca, key, certificate, verification), {
+    ...(isIP(host) && { "grpc.ssl_target_name_override": "unnamed.invalid" }),
     "grpc.service_config": readFileSync("../grpc-service-config.json", "utf8"),
     "grpc.keepalive_time_ms": 2000,
     "grpc.keepalive_timeout_ms": 2000,
