@@ -74,11 +74,11 @@ def test_the_first_program_runs_after_an_installation(variables: dict[str, str],
         run("sh", "-ec", lines, env=maven, cwd=tmp_path)
     else:
         [jar] = JAVA.glob("tree/client/java/target/claviger-*.jar")
-        run("mvn", "--offline", "org.apache.maven.plugins:maven-install-plugin:3.1.3:install-file", f"-Dfile={jar}", env=maven, cwd=tmp_path)
+        run("mvn", "--offline", "org.apache.maven.plugins:maven-install-plugin:3.2.0:install-file", f"-Dfile={jar}", env=maven, cwd=tmp_path)
 
     (tmp_path / "pom.xml").write_text(PROJECT.format(*read_blocks(README, "Install", "xml")))
     (tmp_path / "Main.java").write_text(read_blocks(README, language="java")[0])
-    run("mvn", "--offline", "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies", env=maven, cwd=tmp_path)
+    run("mvn", "--offline", "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies", env=maven, cwd=tmp_path)
     email, token = run("java", *JAVA_OPTIONS, "-cp", "target/dependency/*", "Main.java", env=variables, cwd=tmp_path).split()
 
     keys = jwt.PyJWKSet.from_dict(json.loads(run("claviger", "key", "public", "sessions", "--format", "jwks", env=variables)))
