@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 
 from claviger_tests import Cluster, run
-from drivers import HERE, build_go, build_typescript, copy_java
+from claviger_tests.drivers import HERE, build_go, build_typescript, copy_java
 
 # Python exits 1 after an exception. tools/bench/run reports only that as a failure to measure.
 EXIT_AIM_MISSED = 3

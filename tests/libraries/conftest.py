@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 from claviger_tests import APP, Cluster, Relay
-from drivers import LIBRARIES, Connect, Driver, prepare_driver
+from claviger_tests.drivers import LIBRARIES, Connect, Driver, prepare_driver
 
 
 @pytest.fixture(scope="session")

@@ -3,7 +3,7 @@
 import re
 
 from claviger_tests import Member
-from drivers import Driver
+from claviger_tests.drivers import Driver
 
 
 def count_encryptions(node: Member) -> int:

@@ -2,7 +2,7 @@
 
 import pytest
 from claviger_tests import new_key_name
-from drivers import Driver, kind_and_reason
+from claviger_tests.drivers import Driver, kind_and_reason
 
 
 @pytest.mark.parametrize("op", ["encrypt_batch", "decrypt_batch", "re_encrypt_batch"])

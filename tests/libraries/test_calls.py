@@ -5,9 +5,9 @@ import json
 import jwt
 import pytest
 from claviger_tests import Cluster, new_key_name
+from claviger_tests.drivers import Driver, kind_and_reason
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from drivers import Driver, kind_and_reason
 from jwt.utils import base64url_encode
 
 CONTEXT = {"table": "customers", "é": "漢", "empty": ""}

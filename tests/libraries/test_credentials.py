@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from claviger_tests import APP, Cluster, Relay, wait_until, write_private
-from drivers import Connect
+from claviger_tests.drivers import Connect
 
 
 def test_a_renewed_certificate_is_used_without_a_restart(cluster: Cluster, connect: Connect, relay: Relay, key: str, tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from claviger_tests import KEYS, P256, Member, new_key_name, wait_until
 from claviger_tests.cut_off import VoterAndLearner
-from drivers import Connect, Driver
+from claviger_tests.drivers import Connect, Driver
 from encryptions import find_busiest_node
 
 KEY = f"{KEYS}/k"

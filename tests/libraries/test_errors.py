@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc
 import pytest
 from claviger_tests import APP, Cluster, free_address, new_key_name, run, wait_until
-from drivers import Connect, Driver
+from claviger_tests.drivers import Connect, Driver
 
 
 def test_refused(cluster: Cluster, client: Driver, key: str, signing_key: str) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from claviger_tests import Cluster, Member, Relay, new_key_name, wait_until
-from drivers import Connect, Driver
+from claviger_tests.drivers import Connect, Driver
 from encryptions import find_busiest_node
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from claviger_tests import TOP, Cluster, run
-from drivers import LIBRARIES, Connect, Driver, kind_and_reason
+from claviger_tests.drivers import LIBRARIES, Connect, Driver, kind_and_reason
 
 HEADER_BYTES, CHUNK_BYTES, TAG_BYTES = 112, 65_536, 16
 CONTEXT = {"file": "é"}

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from claviger_tests import WAIT_SECONDS, read_blocks, run
-from drivers import GO_ENVIRONMENT, HERE
+from claviger_tests.drivers import GO_ENVIRONMENT, HERE
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,7 @@ from pathlib import Path
 import jwt
 import pytest
 from claviger_tests import TOP, Cluster, read_blocks, run
-from drivers import GO_ENVIRONMENT
+from claviger_tests.drivers import GO_ENVIRONMENT
 from encryptions import count_encryptions
 
 # `setup` keeps them beside the virtual environment.

@@ -12,7 +12,7 @@ import jwt
 import pytest
 from claviger.testing import start_dev_node
 from claviger_tests import APP, TOP, Cluster, port_of, read_blocks, run
-from drivers import JAVA, JAVA_OPTIONS, Connect, Driver, copy_java, kind_and_reason
+from claviger_tests.drivers import JAVA, JAVA_OPTIONS, Connect, Driver, copy_java, kind_and_reason
 
 README = "client/java/README.md"
 SNIPPET_IMPORTS = ["claviger", "claviger.v1", "io.grpc", "java.nio.file", "java.time", "java.util", "java.util.stream"]

@@ -8,7 +8,7 @@ from pathlib import Path
 import grpc
 import pytest
 from claviger_tests import Cluster, new_key_name
-from drivers import Connect, Driver, kind_and_reason
+from claviger_tests.drivers import Connect, Driver, kind_and_reason
 
 
 @pytest.fixture

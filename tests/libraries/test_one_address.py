@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from claviger_tests import Cluster, Member, free_address, port_of, skip, wait_until
-from drivers import Connect, Driver
+from claviger_tests.drivers import Connect, Driver
 from encryptions import find_busiest_node
 from haproxy import run_haproxy
 

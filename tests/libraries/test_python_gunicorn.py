@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from claviger_tests import ENVIRONMENT, WAIT_SECONDS, Cluster, Relay, skip, wait_until
-from drivers import HERE
+from claviger_tests.drivers import HERE
 
 
 @contextlib.contextmanager

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from claviger_tests import Cluster, run, wait_until
-from drivers import Connect
+from claviger_tests.drivers import Connect
 
 DEFAULT_DEADLINE_MS = 10_000
 

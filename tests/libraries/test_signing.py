@@ -10,9 +10,9 @@ import pytest
 from claviger.testing import DevNode, start_dev_node
 from claviger.v1 import crypto_pb2
 from claviger_tests import run
+from claviger_tests.drivers import GO_ENVIRONMENT, HERE
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding
-from drivers import GO_ENVIRONMENT, HERE
 
 
 @pytest.fixture(scope="module")

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 from claviger_tests import APP, write_private
+from claviger_tests.drivers import Connect
 from claviger_tests.hsm import HsmCluster
-from drivers import Connect
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,7 @@ import jwt
 import pytest
 from claviger.testing import DevNode, start_dev_node
 from claviger_tests import TOP, read_block, read_blocks, run
-from drivers import TYPESCRIPT, build_typescript
+from claviger_tests.drivers import TYPESCRIPT, build_typescript
 
 README = "client/typescript/README.md"
 # npm finds a package in its cache by the registry's address, which is in the user's settings.

@@ -1,4 +1,4 @@
-"""Starts a library's driver, and speaks the protocol of README.md with it."""
+"""Starts a library's driver, and speaks the protocol of tests/libraries/README.md with it."""
 
 import json
 import os
@@ -11,7 +11,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from claviger_tests import ENVIRONMENT, TOP, WAIT_SECONDS, run
+from claviger_tests.programs import ENVIRONMENT, TOP, run
+from claviger_tests.wait import WAIT_SECONDS
 
 LIBRARIES = ("rust", "go", "blocking", "asyncio", "typescript", "java")
 HERE = TOP / "tests/libraries"
@@ -21,9 +22,9 @@ GO_ENVIRONMENT = {name: value for name, value in os.environ.items() if name.star
     "GOPROXY": "off"
 }
 
-# `setup` has installed the TypeScript library's dependencies here, beside the virtual environment.
-TYPESCRIPT = Path(sys.prefix).parent / "typescript"
-JAVA = Path(sys.prefix).parent / "java"
+# `setup` has installed the libraries' dependencies here.
+TYPESCRIPT = Path(os.environ["CLAVIGER_TEST_LIBRARIES"], "typescript")
+JAVA = Path(os.environ["CLAVIGER_TEST_LIBRARIES"], "java")
 # A quick start, and a young generation so small that the peak memory shows what the library keeps.
 JAVA_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmn8m"]
 
@@ -77,18 +78,20 @@ class Driver:
 
     def __init__(self, command: list[str], variables: dict[str, str]) -> None:
         self.process = subprocess.Popen(command, env=ENVIRONMENT | variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        assert self.process.stdin and self.process.stdout
+        self._requests, self._answers = self.process.stdin, self.process.stdout
 
     def send(self, op: str, **fields: object) -> None:
         line = json.dumps({"op": op, **fields}, default=lambda value: value.hex() if isinstance(value, bytes) else str(value))
-        self.process.stdin.write(line.encode() + b"\n")
-        self.process.stdin.flush()
+        self._requests.write(line.encode() + b"\n")
+        self._requests.flush()
 
     def receive(self) -> dict[str, Any]:
         # `select` fails above 1,024 descriptors, which a long cut can reach.
         poll = select.poll()
-        poll.register(self.process.stdout, select.POLLIN)
+        poll.register(self._answers, select.POLLIN)
         assert poll.poll(1000 * WAIT_SECONDS), f"no answer after {WAIT_SECONDS} s"
-        line = self.process.stdout.readline()
+        line = self._answers.readline()
         assert line, "the driver has ended"
         return json.loads(line, object_hook=decode_bytes_fields)
 
