@@ -178,10 +178,11 @@ test-kubernetes: setup-kubernetes $(if $(FROM),,release) $(if $(OLD),,$(OLD_BUIL
 
 .PHONY: test-hosts
 ## FROM=folder of built programs
-test-hosts: setup-hosts $(if $(FROM),,setup-demo) ## The package under systemd, the image and the compose file (root)
+test-hosts: setup-hosts setup-libraries $(OLD_BUILD)/clavigerd ## The package under systemd, its upgrade, the image and the compose file (root)
 	tests/hosts/setup "$(TOOLS)/hosts"
+	tests/libraries/java/build
 	$(if $(FROM),,$(PROGRAMS))
-	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(BUILT)))" tools/testing/pytest hosts -k "$(ONLY)"
+	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(BUILT)))" $(OLD_PROGRAMS) tools/testing/pytest hosts -k "$(ONLY)"
 
 .PHONY: test-years
 ## FROM=folder of built programs

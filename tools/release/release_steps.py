@@ -51,7 +51,7 @@ PRODUCTS_DEPLOYED: Files = "deploy/kubernetes", "deploy/claviger-issuer*", "depl
 CHART: Files = "deploy/helm", "deploy/prometheus", "deploy/grafana", "deploy/clavigerd.example.toml", "docs/kubernetes*.md"
 KUBERNETES: Files = "tests/kubernetes", "deploy/rolling-restart.sh", "tools/testing/build-old-release"
 BOOTED_HOSTS: Files = *PYTEST, "tests/hosts/setup", "deploy/*.service", "deploy/*.timer", "deploy/package", "docs/plan.md"
-HOSTS: Files = "tests/hosts", "deploy", "!deploy/helm", "docs/tokens-ci.md"
+HOSTS: Files = "tests/hosts", "deploy", "!deploy/helm", "docs/tokens-ci.md", "client/java", "client/typescript", "tools/testing/build-old-release"
 YEARS: Files = "tests/years", "jepsen/src/nemesis/clock.c", "deploy/runbooks/yearly-appointment.md", "docs/tokens.md"
 SOAK: Files = "tests/soak", "client/python/src"
 SIMULATOR: Files = "sim", "!sim/fuzz", "!*.md"
@@ -120,7 +120,7 @@ STEPS = {
     "libraries": step("test-libraries", NODE, LIBRARY, PYTEST, LIBRARIES),
     "products": step("test-products", NODE, HSM, *PROTOCOLS, CLI, MODULE, PYTEST, PRODUCTS, PRODUCTS_DEPLOYED),
     "deploy": step("test-deploy", NODE, CLI, PYTEST, CHART, ("tests/deploy", "docs/unwrap-program.md")),
-    "hosts": step(f"test-hosts {FROM_RELEASE}", NODE, CLI, BACKUP, BOOTED_HOSTS, HOSTS),
+    "hosts": step(f"test-hosts {FROM_RELEASE}", NODE, HSM, TRANSIT, CLI, BACKUP, BOOTED_HOSTS, HOSTS),
     "kubernetes": step(f"test-kubernetes {FROM_RELEASE}", NODE, TRANSIT, CLI, BACKUP, PYTEST, CHART, KUBERNETES),
     "years": Step(f"test-years ONLY=twelve {FROM_RELEASE}", f"test-years {FROM_RELEASE}", (NODE, TRANSIT, CLI, BACKUP, BOOTED_HOSTS, YEARS)),
     "soak": Step(f"test-soak {FROM_RELEASE}", f"test-soak MINUTES=120 {FROM_RELEASE}", (NODE, *PROTOCOLS, BACKUP, BOOTED_HOSTS, SOAK)),

@@ -34,18 +34,23 @@ Boot = Callable[[str], Machine]
 def install_libraries(root: Path) -> None:
     """Programs that were built for tests may link a RocksDB that Debian does not have."""
     (root / "opt/lib").mkdir()
-    for library in re.findall(r"=> (/(?!lib|usr/lib)\S+)", run("ldd", PROGRAMS / "clavigerd")):
+    folders = PROGRAMS, Path(os.environ.get("CLAVIGER_TEST_OLD_PROGRAMS", PROGRAMS))
+    for library in set(re.findall(r"=> (/(?!lib|usr/lib)\S+)", run("ldd", *(folder / "clavigerd" for folder in folders)))):
         shutil.copy(library, root / "opt/lib")
     (root / "etc/ld.so.conf.d/00-test.conf").write_text("/opt/lib\n")
     run("chroot", root, "ldconfig")
 
 
+def build_package(source: Path, programs: Path, folder: Path) -> Path:
+    folder.mkdir(exist_ok=True)
+    env = dict(FOR_THIS_MACHINE="1", QUICK="1", DPKG_DEB_COMPRESSOR_TYPE="none", TMPDIR=str(folder))
+    run(source / "deploy/package/build.sh", programs, folder, env=env)
+    return next(folder.glob("claviger_*.deb"))
+
+
 @pytest.fixture(scope="session")
 def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder = tmp_path_factory.mktemp("package")
-    env = dict(FOR_THIS_MACHINE="1", QUICK="1", DPKG_DEB_COMPRESSOR_TYPE="none", TMPDIR=str(folder))
-    run(TOP / "deploy/package/build.sh", PROGRAMS, folder, env=env)
-    return next(folder.glob("claviger_*.deb"))
+    return build_package(TOP, PROGRAMS, tmp_path_factory.mktemp("package"))
 
 
 @pytest.fixture

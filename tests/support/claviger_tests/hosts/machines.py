@@ -13,7 +13,7 @@ from claviger_tests.wait import wait_until
 ROOTS = Path(os.environ["CLAVIGER_TEST_HOSTS"])
 CGROUPS = os.environ["CLAVIGER_TEST_CGROUPS"].split()
 SYSTEM_PATH = "/usr/local/bin:/usr/sbin:/usr/bin"
-ADDRESSES = {f"claviger-{n}": f"10.78.0.{n}" for n in range(1, 7)} | dict(backup="10.78.0.10", workstation="10.78.0.11", spare="10.78.0.12")
+ADDRESSES = {f"claviger-{n}": f"10.78.0.{n}" for n in range(1, 9)} | dict(backup="10.78.0.10", workstation="10.78.0.11", spare="10.78.0.12")
 USER = "admin"
 # These would change the kernel's settings or the disk, or only use CPU time.
 MASKED_UNITS = "systemd-sysctl systemd-binfmt systemd-modules-load systemd-pstore console-getty fstrim.timer apt-daily.timer apt-daily-upgrade.timer"

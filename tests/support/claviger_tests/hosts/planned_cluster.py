@@ -59,8 +59,11 @@ class PlannedCluster:
         for role, lines in read_tagged_blocks("deploy/runbooks/restarted.md"):
             self.run_block(role, lines)
 
-    def run_with_approval(self, lines: str) -> None:
+    def run_with_approval(self, lines: str, if_needed: bool = False) -> None:
         first = self.workstation.attempt(lines)
+        if if_needed and first.returncode == 0:
+            return
+
         requests = self.workstation.run("claviger approval list --output json | jq -r '.requests[] | select(.wanted > 0) | .request'").split()
         assert first.returncode != 0 and requests, first
         for request in requests:
