@@ -27,6 +27,8 @@ TYPESCRIPT = Path(os.environ["CLAVIGER_TEST_LIBRARIES"], "typescript")
 JAVA = Path(os.environ["CLAVIGER_TEST_LIBRARIES"], "java")
 # A quick start, and a young generation so small that the peak memory shows what the library keeps.
 JAVA_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmn8m"]
+# The JVM would write its own warnings to standard output, between the driver's answers.
+JAVA_OPTIONS += ["-Xlog:disable", "-Xlog:all=warning:stderr"]
 
 
 def build_typescript() -> Path:
