@@ -73,8 +73,10 @@ def encrypt(connection: http.client.HTTPSConnection, token: str) -> int:
 
 def read_until_closed(stream: ssl.SSLSocket) -> None:
     """Raises an error if it stays silent and open for 20 s."""
-    with stream, contextlib.suppress(ConnectionError, ssl.SSLEOFError):
-        while stream.recv(4096):
+    # Read below TLS. At the end of the stream, OpenSSL would send an alert, and Python can report that failed write on another connection.
+    with stream, contextlib.suppress(ConnectionResetError), socket.socket(fileno=os.dup(stream.fileno())) as raw:
+        raw.settimeout(20)
+        while raw.recv(4096):
             pass
 
 
