@@ -69,6 +69,11 @@ async fn search_audit_logs(client: &Client) -> EarlierBackups {
 
 /// Searches one node's audit log, page by page.
 async fn has_successful_call(node: Client, mut search: v1::AuditSearch) -> Result<bool, claviger_client::Error> {
+    // A witness never serves its log, so it would make every search incomplete.
+    if node.seal_status().await?.witness {
+        return Ok(false);
+    }
+
     loop {
         let (records, searched) = node.search_audit(search.clone()).await?;
         let is_found = records.iter().any(|record| record.outcome == "ok");

@@ -10,6 +10,7 @@ use claviger_harness::pki::path;
 use claviger_harness::process::LOOK_EVERY;
 use claviger_harness::regions::Regions;
 use claviger_harness::regions::SimulatedRegion::{First, Second, Witness};
+use claviger_harness::tool::binary;
 use claviger_proto::v1::{NodeStatus, SealState};
 use memchr::memmem;
 use std::fs::Permissions;
@@ -177,16 +178,16 @@ fn ticket_makes_a_witness_that_votes_but_takes_neither_shares_nor_the_lead() {
         cluster.cli_as(&cluster.operator).must_line("operator status --wait 20").unwrap();
         assert_is_sealed_witness(&cluster, JOINED).await;
 
-        check_audit_commands_leave_the_witness_out(&cluster, JOINED);
+        check_audit_readers_leave_the_witness_out(&cluster, JOINED);
         check_witness_refuses_slot_keys(&mut cluster, JOINED).await;
     });
 }
 
 /// A plan gives operators the witness's address too.
-fn check_audit_commands_leave_the_witness_out(cluster: &ProcessCluster, witness: u64) {
+fn check_audit_readers_leave_the_witness_out(cluster: &ProcessCluster, witness: u64) {
     let address_of = |node| cluster.node(node).unwrap().client_address().to_string();
     let addresses = [1, 2, 3, witness].map(address_of).join(",");
-    let root = cluster.cli_as(&cluster.administrator).with("CLAVIGER_ADDR", addresses);
+    let root = cluster.cli_as(&cluster.administrator).with("CLAVIGER_ADDR", &addresses);
 
     root.must_line("audit search --since 1h").unwrap();
     let (cursor, out) = (cluster.folder.join("feed.cursor"), cluster.folder.join("feed.jsonl"));
@@ -197,6 +198,13 @@ fn check_audit_commands_leave_the_witness_out(cluster: &ProcessCluster, witness:
     let lines = report["lines"].as_array().unwrap();
     let retention = lines.iter().find(|line| line["id"] == "log_retention").unwrap();
     assert_eq!(retention["status"], "shown", "{retention}");
+    assert!(report.to_string().contains("Nodes that are open: 3 of 3."), "{report}");
+
+    let backups = cluster.folder.join("backups");
+    std::fs::create_dir(&backups).unwrap();
+    let program = cluster.cli_as(&cluster.auditor).with_program(binary("claviger-backup").unwrap());
+    let first = program.with("CLAVIGER_ADDR", &addresses).must(&["once", "--to", path(&backups)]).unwrap();
+    assert!(!first.stderr.contains("earlier backups"), "{first:?}");
 
     let alone = root.run_line(&format!("audit tail --follow --addr {}", address_of(witness))).unwrap();
     assert_ne!(alone.code, 0);

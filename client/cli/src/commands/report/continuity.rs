@@ -19,7 +19,7 @@ fn replicas_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let stuck_note = if stuck == 0 { String::new() } else { format!(" Open nodes that cannot answer: {stuck}.") };
     let finding = format!(
         "Voters that take part: {working} of {voters}. Nodes that are open: {open} of {}.{stuck_note}",
-        facts.members.len()
+        facts.members.iter().filter(|member| !member.witness).count()
     );
 
     let row = |node: &v1::NodeStatus| {
