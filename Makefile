@@ -37,7 +37,7 @@ MODULE = build --locked -p claviger-pkcs11-module
 OLD_COMMIT := c98cae2d
 OLD_BUILD := $(abspath $(TARGET))/release-$(OLD_COMMIT)
 
-$(OLD_BUILD)/clavigerd: | setup-demo
+$(OLD_BUILD)/clavigerd: tools/testing/build-old-release | setup-demo
 	tools/testing/build-old-release $(OLD_COMMIT) $(TARGET)
 
 # Installs what one job needs. .ci/setup lists the jobs.
@@ -86,7 +86,7 @@ lint: setup-demo ## Check the formatting, and run clippy
 
 .PHONY: generate
 generate: setup-generate ## Write the reference pages, the stubs and the copies of the version
-	tools/build/copy-version
+	$(PYTHON) tools/build/copy-version
 	cp deploy/prometheus/claviger.rules.yml deploy/grafana/claviger.json deploy/helm/claviger/files/
 	CLAVIGER_GENERATE=1 $(CARGO) test $(WORKSPACE) $(PROFILE) --test api_reference
 	CLAVIGER_GENERATE=1 $(CARGO) test $(WORKSPACE) $(PROFILE) --bin claviger command_reference
@@ -120,7 +120,7 @@ deploy-check: setup-deploy-check ## Check alert rules, dashboard, compose file, 
 	$(PROMTOOL) check rules deploy/prometheus/claviger.rules.yml
 	$(PROMTOOL) test rules tests/deploy-check/*.test.yml
 	$(PYTHON) tests/deploy-check/check.py $(PROMTOOL)
-	tools/build/copy-version --check
+	$(PYTHON) tools/build/copy-version --check
 	$(HELM) lint --strict deploy/helm/claviger --values tests/deploy/all-values.yaml
 	shellcheck $(SCRIPTS)
 	tests/deploy-check/rolling-restart.test.sh
