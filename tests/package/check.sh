@@ -76,10 +76,16 @@ refuses_rpath_and_new_symbols() {
   echo 'int f(void) { return 0; }' | cc -x c -shared -Wl,-rpath,/build -o "$work/rpath.so" -
   # close_range is new in glibc 2.34.
   echo 'int close_range(); int f(void) { return close_range(); }' | cc -x c -shared -o "$work/newer.so" -
+  # This helper is new in the libgcc_s of GCC 12.
+  local refused=(rpath newer)
+  if [ "$(uname -m)" = x86_64 ]; then
+    echo '_Float16 f(double d) { return d; }' | cc -x c -shared -shared-libgcc -o "$work/libgcc.so" -
+    refused+=(libgcc)
+  fi
 
-  for name in rpath newer; do
+  for name in "${refused[@]}"; do
     ! "$packaging/check-symbols.sh" "$work/$name.so" 2> "$work/said" || fail "check-symbols.sh accepts $name.so"
-    grep -qE 'has an RPATH|needs GLIBC_2.34' "$work/said" || fail "check-symbols.sh fails for another reason: $(cat "$work/said")"
+    grep -qE 'has an RPATH|needs GLIBC_2.34|needs GCC_12' "$work/said" || fail "check-symbols.sh fails for another reason: $(cat "$work/said")"
   done
 }
 
