@@ -41,6 +41,9 @@ implement_service! {
         let answer = async {
             let ctx = ctx.authenticated()?;
             parse_empty(req)?;
+
+            // A witness cannot serve its audit log, so no auditor would learn of the download.
+            self.unsealer.refuse_on_witness()?;
             self.service.begin_snapshot_export(ctx).await
         }
         .await;

@@ -6,7 +6,7 @@ use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, decrypt_as
 use claviger_harness::load::{new_client, spawn_encrypt_worker, stop_worker_expecting_no_failure};
 use claviger_harness::memory::find_values_in_process_memory;
 use claviger_harness::metrics::read_metric;
-use claviger_harness::pki::path;
+use claviger_harness::pki::{identity_uri, path};
 use claviger_harness::process::LOOK_EVERY;
 use claviger_harness::regions::Regions;
 use claviger_harness::regions::SimulatedRegion::{First, Second, Witness};
@@ -179,6 +179,7 @@ fn ticket_makes_a_witness_that_votes_but_takes_neither_shares_nor_the_lead() {
         assert_is_sealed_witness(&cluster, JOINED).await;
 
         check_audit_readers_leave_the_witness_out(&cluster, JOINED);
+        check_snapshot_comes_from_a_node_that_records_it(&cluster, JOINED);
         check_witness_refuses_slot_keys(&mut cluster, JOINED).await;
     });
 }
@@ -209,6 +210,25 @@ fn check_audit_readers_leave_the_witness_out(cluster: &ProcessCluster, witness: 
     let alone = root.run_line(&format!("audit tail --follow --addr {}", address_of(witness))).unwrap();
     assert_ne!(alone.code, 0);
     assert!(alone.stderr.contains("witness"), "{alone:?}");
+}
+
+fn check_snapshot_comes_from_a_node_that_records_it(cluster: &ProcessCluster, witness: u64) {
+    let address_of = |node| cluster.node(node).unwrap().client_address();
+    let file = cluster.folder.join("saved.snapshot");
+    let operator = cluster.cli_as(&cluster.operator);
+    let save = |addr: &str| operator.run(&["operator", "snapshot", "save", "--out", path(&file), "--addr", addr]);
+
+    let refused = save(&address_of(witness).to_string()).unwrap();
+    assert!(refused.stderr.contains("is a witness"), "{refused:?}");
+    assert!(!file.exists());
+
+    let witness_first = format!("{};{}", address_of(witness), address_of(1));
+    let saved = save(&witness_first).unwrap();
+    assert_eq!(saved.code, 0, "{saved:?}");
+
+    let search = format!("audit search --operation SaveSnapshot --caller {}", identity_uri("operator", "olga"));
+    let found = cluster.cli_as(&cluster.auditor).must_line(&search).unwrap();
+    assert!(found.stderr.contains("found 1 of"), "{found:?}");
 }
 
 /// The node's configuration does not say that it is a witness. Only its disk does.
