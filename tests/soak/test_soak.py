@@ -1,4 +1,4 @@
-"""A planned cluster runs for two hours under a steady load, and its use of resources levels off."""
+"""A planned cluster runs under a steady load, and its use of resources levels off."""
 
 import csv
 import os
