@@ -205,6 +205,15 @@ pub struct Fault {
     pub retired: Vec<NodeId>,
     pub recovery: Option<RecoveryResult>,
     pub cut_off: Option<CutOffResult>,
+    #[serde(default)]
+    pub drains: Vec<Drain>,
+}
+
+/// The time from a node's SIGTERM to its exit.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Drain {
+    pub node: NodeId,
+    pub time: Range<Nanos>,
 }
 
 /// Decides which bound on the gaps between answers applies.

@@ -47,6 +47,7 @@ pub fn fault_of_node_1(class: FaultClass, during_ms: Range<u64>) -> Fault {
         retired: Vec::new(),
         recovery: None,
         cut_off: None,
+        drains: Vec::new(),
     }
 }
 

@@ -29,7 +29,8 @@ pub fn check(history: &History) -> CheckerVerdict {
                 .iter()
                 .filter(|seen| seen.serving.is_some() && span.covers_after_delay(seen, SIGNAL_DELAY_MAX))
                 .filter(|seen| span.works || !is_on_slow_disks(history, seen))
-                .filter(|seen| !span.works || !may_lack_new_root_key(history, seen));
+                .filter(|seen| !span.works || !may_lack_new_root_key(history, seen))
+                .filter(|seen| !span.works || !is_during_drain(history, seen));
             let count = if has_worked { due.clone().count() } else { 0 };
             compared += count;
             compared_in_failure += if span.works { 0 } else { count };
@@ -61,6 +62,12 @@ fn follows_skipped_day(history: &History, seen: &Observation) -> bool {
 fn is_on_slow_disks(history: &History, seen: &Observation) -> bool {
     let mut faults = history.faults.iter().filter(|fault| fault.class.slows_disks());
     faults.any(|fault| fault.began <= seen.ended && seen.began <= fault.healed)
+}
+
+/// A draining node fails its health checks on purpose, and answers calls until load balancers have dropped it.
+fn is_during_drain(history: &History, seen: &Observation) -> bool {
+    let mut drains = history.faults.iter().flat_map(|fault| &fault.drains);
+    drains.any(|drain| seen.node == Some(drain.node) && drain.time.start <= seen.ended && seen.began <= drain.time.end)
 }
 
 /// A node with a broken link can miss a new root key. It then seals itself until a peer opens it, which may fit between two probes.
@@ -108,6 +115,7 @@ mod tests {
     use super::*;
     use crate::checker::{Validity, fixtures::*};
     use crate::history::MILLISECOND;
+    use crate::run_folder::{Drain, Fault};
 
     /// Node 1 fails from 20 s to 40 s, and node 2 from 30 s to 50 s. The signals follow at once, except `signal`, which
     /// says "not serving" during `says_no_ms`.
@@ -154,6 +162,22 @@ mod tests {
         assert_violation(&verdict(6..9, FaultClass::WrongClock), "worked at node 1");
         assert_violation(&verdict(8..9, FaultClass::MinorityCutOff), "worked at node 1");
         assert_violation(&verdict(2..4, FaultClass::MinorityCutOff), "worked at node 1");
+    }
+
+    #[test]
+    fn node_may_answer_while_unhealthy_only_during_its_own_drain() {
+        let verdict = |node, drain_s: Range<u64>, says_no_ms| {
+            let mut history = history_with_signal_down(Signal::GrpcHealth, says_no_ms);
+            let drains = vec![Drain { node, time: drain_s.start * SECOND..drain_s.end * SECOND }];
+            history.faults.push(Fault { drains, ..fault_of_node_1(FaultClass::PlannedChange, 0..60_000) });
+            check(&history)
+        };
+
+        assert_valid(&verdict(1, 15..20, 15_000..40_000));
+        assert_violation(&verdict(2, 15..20, 15_000..40_000), "worked at node 1");
+        assert_violation(&verdict(1, 15..20, 14_000..40_000), "worked at node 1");
+        assert_violation(&verdict(1, 15..20, 15_000..47_000), "worked at node 1");
+        assert_violation(&verdict(1, 15..40, 0..0), "failed at node 1");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::lab::cluster::LabCluster;
 use crate::lab::interrupt::{self, retry};
 use crate::lab::operator::{ADMINISTRATOR, RETRY_TIME_MAX};
 use crate::lab::{ids_except, join_ids};
-use crate::run_folder::{FaultClass, Members, NodeId};
+use crate::run_folder::{Drain, FaultClass, Members, NodeId, now};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_harness::{ErrorContext, Result};
 use rand::RngExt;
@@ -137,14 +137,20 @@ pub(super) fn upgrade_each_node(runner: &mut FaultRunner) -> Result<()> {
 fn restart_one_by_one(runner: &mut FaultRunner, verb: &str) -> Result<()> {
     let members = runner.members();
     runner.begin_fault(FaultClass::PlannedChange, &members, format!("{} {verb} one by one", format_nodes(&members)));
+
+    let mut drains = Vec::new();
     // A partition beside a stopped node would take the majority away.
-    run_with_disturbance(runner, &[Nemesis::PacketLoss, Nemesis::PacketReset], |cluster| {
+    let result = run_with_disturbance(runner, &[Nemesis::PacketLoss, Nemesis::PacketReset], |cluster| {
         for id in &members {
             if cluster.wait_until_healthy()? == *id {
                 cluster.operator.run_as_admin_with_approvals(&members, "operator transfer-leader")?;
             }
+
+            let signalled = now();
             let exit = cluster.process(*id)?.stop(STOP_TIME_MAX)?;
+            drains.push(Drain { node: *id, time: signalled..now() });
             exit.success().then_some(()).context(format!("node {id} did not stop cleanly: {exit}"))?;
+
             let was_old = cluster.old_nodes.remove(id);
             cluster.start_nodes(&[*id])?;
             if was_old {
@@ -153,7 +159,10 @@ fn restart_one_by_one(runner: &mut FaultRunner, verb: &str) -> Result<()> {
             }
         }
         Ok(())
-    })
+    });
+
+    runner.current_fault()?.drains = drains;
+    result
 }
 
 /// `switch-region.md`: the votes move to the far region, and back.

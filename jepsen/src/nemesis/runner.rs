@@ -104,6 +104,7 @@ impl FaultRunner<'_, '_> {
             retired: Vec::new(),
             recovery: None,
             cut_off: None,
+            drains: Vec::new(),
         }
     }
 
