@@ -191,11 +191,11 @@ test-years: setup-hosts setup-demo ## Age a cluster by twelve years, and count t
 	$(if $(FROM),,$(PROGRAMS))
 	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(BUILT)))" tools/testing/pytest years -k "$(ONLY)"
 
-SOAK_MINUTES = $(or $(MINUTES),60)
+SOAK_MINUTES = $(or $(MINUTES),120)
 
 .PHONY: test-soak
-## FROM=folder of built programs; MINUTES=60
-test-soak: setup-hosts $(if $(FROM),,release) ## Check that memory and disk use level off under an hour of load (root)
+## FROM=folder of built programs; MINUTES=120
+test-soak: setup-hosts $(if $(FROM),,release) ## Check that memory and disk use level off under two hours of load (root)
 	tests/hosts/setup "$(TOOLS)/hosts"
 	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(RELEASE_FOLDER)))" CLAVIGER_TEST_SECONDS_MAX=$$((60 * $(SOAK_MINUTES) + 1200)) \
 		CLAVIGER_TEST_SOAK_MINUTES=$(SOAK_MINUTES) CLAVIGER_TEST_SOAK_SAMPLES="$(abspath $(TARGET))/soak.csv" tools/testing/pytest soak

@@ -123,7 +123,7 @@ STEPS = {
     "hosts": step(f"test-hosts {FROM_RELEASE}", NODE, HSM, TRANSIT, CLI, BACKUP, BOOTED_HOSTS, HOSTS),
     "kubernetes": step(f"test-kubernetes {FROM_RELEASE}", NODE, TRANSIT, CLI, BACKUP, PYTEST, CHART, KUBERNETES),
     "years": Step(f"test-years ONLY=twelve {FROM_RELEASE}", f"test-years {FROM_RELEASE}", (NODE, TRANSIT, CLI, BACKUP, BOOTED_HOSTS, YEARS)),
-    "soak": Step(f"test-soak {FROM_RELEASE}", f"test-soak MINUTES=120 {FROM_RELEASE}", (NODE, *PROTOCOLS, BACKUP, BOOTED_HOSTS, SOAK)),
+    "soak": step(f"test-soak {FROM_RELEASE}", NODE, *PROTOCOLS, BACKUP, BOOTED_HOSTS, SOAK),
     "windows": step("test-windows", SHARED, CLI, PYTEST, ("tests/platforms", "tools/build/cross-cargo")),
     "install": step("test-install", SHARED, CLI, ("tests/platforms/test_install.py", "README.md")),
     "wiping": step("test-wiping", SHARED, ("node/core/src/*stack_tests.rs",)),
