@@ -1,6 +1,6 @@
 //! The allocators of `clavigerd`. Rust code uses mimalloc, and RocksDB uses the C library's. Both return free memory to the system.
 
-#![allow(unsafe_code, reason = "neither allocator has a safe setting for how it returns memory")]
+#![allow(unsafe_code, reason = "the allocators have no safe interface for these settings")]
 
 use std::ffi::{c_int, c_void};
 
@@ -8,9 +8,8 @@ use std::ffi::{c_int, c_void};
 #[global_allocator]
 static ALLOCATOR: zeroizing_alloc::ZeroAlloc<mimalloc::MiMalloc> = zeroizing_alloc::ZeroAlloc(mimalloc::MiMalloc);
 
-/// Configures both allocators. Call this before any thread starts.
+/// Configures the C library's allocator. Call this before any thread starts. `Cargo.toml` configures mimalloc.
 pub fn configure() {
-    turn_off_huge_pages();
     #[cfg(target_env = "gnu")]
     keep_large_blocks_out_of_the_heap();
 }
@@ -25,13 +24,6 @@ fn keep_large_blocks_out_of_the_heap() {
 
     // SAFETY: the call takes no pointers.
     unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, LARGE_BYTES) };
-}
-
-/// Turns off transparent huge pages, which mimalloc requests by default. With huge pages, Linux refills memory that the node has
-/// returned to the system, and a page fault can wait for memory compaction.
-fn turn_off_huge_pages() {
-    // Emulators and some sandboxes reject this call. Ignore the error, because the node works without it.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
 unsafe extern "C" {
@@ -62,6 +54,11 @@ unsafe extern "C" fn __wrap_madvise(start: *mut c_void, bytes: usize, advice: c_
 mod tests {
     use std::alloc::{GlobalAlloc, Layout, System};
     use std::hint::black_box;
+    use std::sync::Mutex;
+    use std::time::{Duration, Instant};
+
+    /// `cargo test` runs the tests in one process, and each measures the whole process.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
     fn resident_mib() -> usize {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
@@ -70,7 +67,27 @@ mod tests {
     }
 
     #[test]
+    fn mimalloc_returns_gaps_that_are_smaller_than_a_huge_page() {
+        let _turn = ONE_AT_A_TIME.lock();
+        let allocate = || black_box(vec![7_u8; 256 << 10]);
+        let before = resident_mib();
+
+        // Of 64 MiB, every fourth block stays.
+        let blocks: Vec<_> = (0..256).map(|_| allocate()).collect();
+        let kept: Vec<_> = blocks.into_iter().step_by(4).collect();
+
+        // mimalloc returns pages after a delay, and only while it is in use.
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while resident_mib() > before + 32 {
+            assert!(Instant::now() < deadline, "from {before} to {} MiB", resident_mib());
+            allocate();
+        }
+        black_box(kept);
+    }
+
+    #[test]
     fn the_c_library_returns_freed_write_buffers() {
+        let _turn = ONE_AT_A_TIME.lock();
         super::configure();
         let mib = Layout::new::<[u8; 1 << 20]>();
         let before = resident_mib();

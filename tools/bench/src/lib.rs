@@ -294,7 +294,7 @@ fn prepare_cluster(count: u64, program: &str, threads: usize) -> Result<ProcessC
 
 /// Prepares three nodes that serve the baseline beside their own services.
 fn prepare_baseline_cluster(threads: usize) -> Result<ProcessCluster> {
-    // `clavigerd` makes these settings in its `main`, which the baseline node does not share.
+    // `clavigerd` has these settings built in, and the baseline node does not share its `main`.
     let allocator_settings = [("MIMALLOC_ALLOW_THP", "0"), ("MALLOC_MMAP_THRESHOLD_", "131072")];
 
     let mut cluster = prepare_cluster(3, "claviger-baseline", threads)?;

@@ -100,6 +100,11 @@ async fn main() -> ExitCode {
         return run_pkcs11_host(task);
     }
 
+    // mimalloc gets the daemon's features, so it has turned huge pages off. etcd and OpenBao must not inherit that.
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(false) {
+        print_line(format_args!("bench: etcd and OpenBao may run without huge pages: {error}"));
+    }
+
     let mut results = BenchResults::default();
     let result = run_bench_plan(&cli.to_plan(), &mut results).await;
     add_encrypt_and_write_ratios(&mut results);
