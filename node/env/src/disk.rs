@@ -167,7 +167,10 @@ pub trait Disk: DiskReader + 'static {
     /// Names of all append-only files, in order.
     fn list_files(&self) -> Result<Vec<String>, DiskFailed>;
 
-    /// Deletes an append-only file. It must not be open.
+    /// Deletes an append-only file, and waits for the disk. The file must not be open.
+    ///
+    /// Make recurring calls in [`crate::runtime::run_blocking`]. A call from a task moves the runtime's worker to another thread. The
+    /// old thread then keeps megabytes of free memory, because an allocator's thread returns its pages only while it is busy.
     fn remove_file(&self, name: &str) -> Result<(), DiskFailed>;
 }
 

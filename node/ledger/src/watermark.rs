@@ -14,6 +14,7 @@ use claviger_core::codec::Canonical;
 use claviger_core::mutation;
 use claviger_core::name::DiskId;
 use claviger_env::disk::{AppendFile, Disk, DiskFailed};
+use claviger_env::runtime;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
@@ -169,7 +170,7 @@ impl WatermarkWriter {
 
     async fn sync_and_remove_old_file(&self, written_marks: &mut WrittenMarks) -> Result<(), DiskFailed> {
         written_marks.sync().await?;
-        self.remove_old_file(written_marks)
+        self.remove_old_file(written_marks).await
     }
 
     /// Switches to the other file if the current file is full.
@@ -185,15 +186,18 @@ impl WatermarkWriter {
     }
 
     /// Deletes the previous watermark file as soon as the current file has a durable watermark.
-    fn remove_old_file(&self, written_marks: &WrittenMarks) -> Result<(), DiskFailed> {
-        match &written_marks.watermark_file {
-            Some(watermark_file) if watermark_file.length == WATERMARK_BYTES => {
-                let old = FILE_NAMES[1 - watermark_file.file_index];
-                let there = self.disk.list_files()?.iter().any(|name| name == old);
-                if there { self.disk.remove_file(old) } else { Ok(()) }
-            }
-            Some(_) | None => Ok(()),
+    async fn remove_old_file(&self, written_marks: &WrittenMarks) -> Result<(), DiskFailed> {
+        let Some(current) = written_marks.watermark_file.as_ref().filter(|file| file.length == WATERMARK_BYTES) else {
+            return Ok(());
+        };
+
+        let old = FILE_NAMES[1 - current.file_index];
+        if !self.disk.list_files()?.iter().any(|name| name == old) {
+            return Ok(());
         }
+
+        let disk = self.disk.clone();
+        runtime::run_blocking(move || disk.remove_file(old)).await
     }
 
     fn create_empty_file(&self, file_index: usize) -> Result<WatermarkFile, DiskFailed> {

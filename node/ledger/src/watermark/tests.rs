@@ -2,6 +2,7 @@ use super::*;
 use crate::tests::run_with_paused_time;
 use claviger_core::name::NodeId;
 use claviger_env::memory_disk::MemoryDisk;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const DISK: DiskId = DiskId([4; 16]);
 
@@ -97,6 +98,26 @@ fn repeated_starts_do_not_overflow_the_watermark_file() {
             drop(open_writer_and_record_start(&disk).await);
             assert_eq!(read_last_watermark(&disk).unwrap().unwrap().incarnation, starts as u64);
         }
+    });
+}
+
+#[test]
+fn old_file_is_removed_on_the_blocking_pool() {
+    static HAS_POOL_STARTED: AtomicBool = AtomicBool::new(false);
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_time().start_paused(true).on_thread_start(|| HAS_POOL_STARTED.store(true, Ordering::Relaxed));
+
+    builder.build().unwrap().block_on(async {
+        let disk = Arc::<MemoryDisk>::default();
+        let watermarks = open_writer_and_record_start(&disk).await;
+
+        let mut index = 0;
+        while file_bytes(&disk, FILE_NAMES[0]).is_some() {
+            assert!(!HAS_POOL_STARTED.load(Ordering::Relaxed), "only the removal needs the pool");
+            index += 1;
+            watermarks.record_progress(WatermarkUrgency::Now, || progress_at(1, index)).await.unwrap();
+        }
+        assert!(HAS_POOL_STARTED.load(Ordering::Relaxed));
     });
 }
 
