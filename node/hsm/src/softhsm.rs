@@ -55,19 +55,24 @@ pub fn run_child_test_on_device(test_name: &str, device: Option<&str>) {
         command.env("SOFTHSM2_CONF", &conf).env(FOLDER, folder.path()).env(MODULE, &module);
         command.env("CLAVIGER_TEST_SOFTHSM", &softhsm).env("CLAVIGER_TEST_DEVICE", device.unwrap_or_default());
         let out = command.output().unwrap();
-        let output = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
-        assert!(out.status.success(), "{device:?}: {output}");
-        output
+        (out.status, String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
+    };
+    let prepare = |command: &mut Command| {
+        let (status, output) = run(command);
+        assert!(status.success(), "{device:?}: {output}");
     };
 
     if device.is_some() {
-        run(Command::new("cc").args(["-std=gnu23", "-shared", "-fPIC", "-o"]).arg(&module).args([DEVICE, "-ldl"]));
+        prepare(Command::new("cc").args(["-std=gnu23", "-shared", "-fPIC", "-o"]).arg(&module).args([DEVICE, "-ldl"]));
     }
     let init = ["--init-token", "--free", "--label", "claviger", "--so-pin", "87654321", "--pin", "1234"];
-    run(Command::new("softhsm2-util").args(init));
+    prepare(Command::new("softhsm2-util").args(init));
 
-    let output = run(Command::new(std::env::current_exe().unwrap()).args(["--exact", test_name, "--ignored"]));
-    assert!(output.contains("1 passed"), "{output}");
+    // The report decides, and not the exit status. After the report, OpenSSL's exit handler can crash a thread that is just ending.
+    // `clavigerd` runs no exit handlers.
+    let (status, output) =
+        run(Command::new(std::env::current_exe().unwrap()).args(["--exact", test_name, "--ignored"]));
+    assert!(output.contains("test result: ok. 1 passed"), "{device:?}, {status}: {output}");
 }
 
 pub fn tokens_folder() -> PathBuf {
