@@ -136,14 +136,25 @@ impl SmallDisk {
         &self.point
     }
 
-    /// Fills the remaining space.
+    /// Fills the remaining space, and any space that is freed meanwhile.
     pub fn fill(&self) -> Result<()> {
-        use std::io::Write;
-        let mut ballast = std::fs::File::create(self.ballast_path()).context("ballast")?;
-        let block = [0; 4096];
-        // Write until the disk is full.
-        while ballast.write_all(&block).is_ok() {}
-        Ok(())
+        self.fill_up_to(u64::MAX)
+    }
+
+    /// Fills only the space that is free now. A node releases its ballast when the disk is nearly full, and keeps that space.
+    pub fn fill_free_space(&self) -> Result<()> {
+        let blocks = rustix::fs::statvfs(&self.point).context("statvfs")?;
+        self.fill_up_to(blocks.f_bavail * blocks.f_frsize)
+    }
+
+    fn fill_up_to(&self, bytes: u64) -> Result<()> {
+        use std::io::{self, Read};
+
+        let mut file = std::fs::File::create(self.ballast_path()).context("ballast")?;
+        match io::copy(&mut io::repeat(0).take(bytes), &mut file) {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
+            written => written.map(drop).context("filling the disk"),
+        }
     }
 
     /// Frees the space that `fill` took.

@@ -59,7 +59,7 @@ fn completely_full_disks_serve_cluster_roles_and_recover_with_more_space() {
         restart_on_disk(cluster, &disk).await;
         wait_for_serving(cluster, true);
 
-        disk.fill().unwrap();
+        disk.fill_free_space().unwrap();
         wait_for_serving(cluster, false);
         assert_refusals_write_nothing(cluster).await;
 
