@@ -42,7 +42,7 @@ class People:
             threshold=self.custodians[:THRESHOLD],
             newcomer=self.custodians[-1:],
         )
-        answer = "yes\n" if re.search("approval sign|operator replace", line) else ""
+        answer = "yes\n" if re.search("approval sign|operator replace|custodian consent", line) else ""
 
         for name in names[who]:
             self.effort.commands += len(re.split(r"&&|[;|]", line))
