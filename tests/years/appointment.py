@@ -2,7 +2,9 @@
 
 import re
 import shlex
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from subprocess import CompletedProcess
 
 from ageing_cluster import DECRYPT, AgeingCluster
 from claviger_tests import read_tagged_blocks, wait_until
@@ -42,13 +44,14 @@ class People:
             threshold=self.custodians[:THRESHOLD],
             newcomer=self.custodians[-1:],
         )
-        answer = "yes\n" if re.search("approval sign|operator replace|custodian consent", line) else ""
+        self.effort.commands += len(names[who]) * len(re.split(r"&&|[;|]", line))
 
-        for name in names[who]:
-            self.effort.commands += len(re.split(r"&&|[;|]", line))
-            places = dict(administrator="true", colleagues=f"export CLAVIGER_CONFIG=operator-{name}/config.toml")
-            enter = places.get(who, f"cd custodian-{name}; HOME=$PWD")
-            done = self.desk.attempt(f"({enter}; NAME={name} timeout 120 script -qec {shlex.quote(line)} /dev/null < <(printf {answer!r}))")
+        # An offer runs until the node is open, so the custodians type it at the same time.
+        stays = "custodian offer" in line and "--no-stay" not in line
+        with ThreadPoolExecutor(max_workers=len(names[who]) if stays else 1) as terminals:
+            attempts = list(terminals.map(lambda name: self._attempt(who, name, line), names[who]))
+
+        for name, done in zip(names[who], attempts, strict=True):
             print(f"{name}$ {line}\n{done.stdout}")
 
             if done.returncode != 0 and who == "administrator" and "approval sign" in done.stdout:
@@ -56,6 +59,13 @@ class People:
                 return self._type(who, line)
             assert done.returncode == 0, f"{name}$ {line}\n{done.stdout}{done.stderr}"
         return done.stdout
+
+    def _attempt(self, who: str, name: str, line: str) -> CompletedProcess[str]:
+        answer = "yes\n" if re.search("approval sign|operator replace|custodian consent", line) else ""
+        places = dict(administrator="true", colleagues=f"export CLAVIGER_CONFIG=operator-{name}/config.toml")
+        enter = places.get(who, f"cd custodian-{name}; HOME=$PWD")
+
+        return self.desk.attempt(f"({enter}; NAME={name} timeout 120 script -qec {shlex.quote(line)} /dev/null < <(printf {answer!r}))")
 
     def _follow(self, commands: list[tuple[str, str]]) -> str:
         return "".join(self._type(who, line) for who, line in commands)
