@@ -23,9 +23,14 @@ ROUND_TRIPS_PER_NEW_CONNECTION = 2
 ROUND_TRIPS_PER_SECOND = 2
 # For each node. Nodes keep the outcomes of the last 65,536 changes, so that window fills in half an hour too.
 CHANGES_PER_SECOND = 12
-# Copies may use a tenth of the backup program's time. On a slow machine, each takes two to five seconds under this load.
-ROTATION_SECONDS = 90
+# Copies may use a tenth of the backup program's time, and a rotation waits 15 seconds for its copy. At this rate, no copy that was
+# in time delays the next one.
+ROTATION_SECONDS = 120
 INSPECTION_SECONDS = 60
+# These tasks take turns, because all hosts share the machine's CPUs. On a slow machine, a copy takes two to five seconds, but up to
+# twelve beside an inspection.
+ROTATION = "rotation and backup"
+INSPECTION = "inspection"
 FAILURES_SHOWN_MAX = 20
 
 
@@ -39,6 +44,7 @@ class SteadyLoad:
         self.failures: list[str] = []
         self._stop = threading.Event()
         self._lock = threading.Lock()
+        self._turns = dict.fromkeys([ROTATION, INSPECTION], threading.Lock())
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
@@ -70,8 +76,8 @@ class SteadyLoad:
 
         # The plan's key policy makes each rotation wait for a backup.
         keys = itertools.cycle(KEYS)
-        yield "rotation and backup", ROTATION_SECONDS, lambda: self.cluster.run_quietly(f"claviger key rotate {next(keys)}")
-        yield "inspection", INSPECTION_SECONDS, self._inspect
+        yield ROTATION, ROTATION_SECONDS, lambda: self.cluster.run_quietly(f"claviger key rotate {next(keys)}")
+        yield INSPECTION, INSPECTION_SECONDS, self._inspect
 
     def _connect_and_call(self, kind: Callable) -> None:
         with kind(random.choice(list(self.cluster.hosts))) as round_trip:
@@ -93,17 +99,21 @@ class SteadyLoad:
         due = time.monotonic() + random.uniform(0, period)
 
         while not self._stop.wait(due - time.monotonic()):
-            began = time.monotonic()
-            try:
-                action()
-                with self._lock:
-                    self.successes[name] += 1
-                    self.slowest_seconds[name] = max(self.slowest_seconds[name], time.monotonic() - began)
-            except Exception as error:
-                self.failures.append(f"{time.strftime('%T')} {name}: {error!r}"[:1000])
+            with self._turns.get(name, contextlib.nullcontext()):
+                self._attempt(name, action)
 
             # A slow call does not cause a burst.
             due = max(due + period, time.monotonic())
+
+    def _attempt(self, name: str, action: Callable[[], None]) -> None:
+        began = time.monotonic()
+        try:
+            action()
+            with self._lock:
+                self.successes[name] += 1
+                self.slowest_seconds[name] = max(self.slowest_seconds[name], time.monotonic() - began)
+        except Exception as error:
+            self.failures.append(f"{time.strftime('%T')} {name}: {error!r}"[:1000])
 
     def describe(self) -> str:
         counts = "".join(f"{count:>9,} {name}, up to {self.slowest_seconds[name]:.1f} s\n" for name, count in sorted(self.successes.items()))
