@@ -314,16 +314,18 @@ files: setup-test ## Encrypt many gigabytes in constant memory
 
 ##@ Measure
 
-# The benchmarks measure the programs of `make release`. With the same crates selected, the baseline node reuses their RocksDB.
+# The benchmarks measure the programs of `make release`; with FOR=x86_64, those that we publish. With the same crates selected, the baseline
+# node reuses their RocksDB.
 BENCH_PROGRAMS = $(RELEASE_BUILD) $(RELEASE_CRATES) -p claviger-test-nodes -p claviger-bench --bin claviger-baseline --bin bench
 
 .PHONY: bench
 ## ONLY=calls,bulk,algorithms,pkcs11,hsm,protocols,file,writes,failover,openbao,
 ## import,access,overload,growth,backups,disks,links,libraries
 ## not in the whole run: ONLY=teams, ONLY=audit, ONLY=builds AGAINST=another clavigerd
+## FOR=x86_64 measures the programs that we publish
 bench: setup-bench release ## What operations cost, beside etcd and OpenBao; 30 minutes
 	$(BENCH_PROGRAMS)
-	tools/bench/run $(TARGET) "$(ONLY)" "$(AGAINST)"
+	tools/bench/run $(TARGET) $(RELEASE_FOLDER) "$(ONLY)" "$(AGAINST)"
 
 .PHONY: bench-chart
 bench-chart: ## Redraw the manual's chart from the last `make bench`
@@ -333,13 +335,13 @@ bench-chart: ## Redraw the manual's chart from the last `make bench`
 ## AGAINST=another clavigerd, to compare the start times
 bench-scale: release ## A node with 100, 100,000 and a million keys
 	$(BENCH_PROGRAMS)
-	$(TARGET)/release/bench --out $(TARGET)/bench-scale.json --only growth --keys 100,100000,1000000 --rounds 91 \
+	$(RELEASE_FOLDER)/bench --out $(TARGET)/bench-scale.json --only growth --keys 100,100000,1000000 --rounds 91 \
 		$(if $(AGAINST),--against "$(AGAINST)")
 
 .PHONY: bench-region
 bench-region: release ## A second region 0, 20 and 80 ms away, and a restore of 100,000 keys
 	$(BENCH_PROGRAMS)
-	$(TARGET)/release/bench --out $(TARGET)/bench-region.json --only regions
+	$(RELEASE_FOLDER)/bench --out $(TARGET)/bench-region.json --only regions
 
 .PHONY: sim-bench
 sim-bench: sim-build ## Simulated seconds per second of CPU time

@@ -138,9 +138,9 @@ STEPS = {
     "jepsen-takeover": step(f"{SAFE_ROTATION} REGIONS=2 NEMESIS=partition-regions,kill-leader,disk-power-cut,recovery", *UNDER_JEPSEN),
     **{f"jepsen-{run}": jepsen_step(run) for run in range(1, len(JEPSEN_RUNS) + 1)},
     # Both write bench.json, and `make bench-chart` needs the results of the whole run.
-    "bench-audit": step("bench ONLY=audit", NODE, CLI, BENCH),
-    "bench": step("bench", NODE, HSM, *PROTOCOLS, OPERATOR_CLI, BACKUP, MODULE, OTHER_LIBRARIES, BENCH),
-    "bench-region": step("bench-region", NODE, BENCH),
+    "bench-audit": step("bench ONLY=audit FOR=x86_64", NODE, CLI, BENCH),
+    "bench": step("bench FOR=x86_64", NODE, HSM, *PROTOCOLS, OPERATOR_CLI, BACKUP, MODULE, OTHER_LIBRARIES, BENCH),
+    "bench-region": step("bench-region FOR=x86_64", NODE, BENCH),
     "fresh": step("test-fresh", SET_UP),
     "book": step("book", ("*.md", "docs", "tools/book")),
     "ci": step("ci", EVERYTHING),
