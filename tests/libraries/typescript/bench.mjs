@@ -1,6 +1,7 @@
 // Compares the rate of encryptions through the TypeScript library and through the bare stub. Its argument is the folder of the .proto files.
 
 import { readFileSync } from "node:fs";
+import { checkServerIdentity } from "node:tls";
 import { promisify } from "node:util";
 import { Client, configFromEnv } from "@claviger/client";
 import grpc from "@grpc/grpc-js";
@@ -18,8 +19,11 @@ const [addr] = config.addr.split(/[,;]/);
 const client = new Client({ ...config, addr });
 
 const definition = loadSync("claviger/v1/crypto.proto", { includeDirs: [process.argv[2]], longs: String, defaults: true });
-const credentials = grpc.credentials.createSsl(...[config.caFile, config.keyFile, config.certFile].map((path) => readFileSync(path)));
-const stub = new (grpc.loadPackageDefinition(definition).claviger.v1.Crypto)(addr, credentials);
+const files = [config.caFile, config.keyFile, config.certFile].map((path) => readFileSync(path));
+// grpc-js would send the IP address as the TLS server name, which Node.js refuses. So it sends another name, and checks the address.
+const credentials = grpc.credentials.createSsl(...files, { checkServerIdentity: (_, certificate) => checkServerIdentity("127.0.0.1", certificate) });
+const options = { "grpc.ssl_target_name_override": "localhost" };
+const stub = new (grpc.loadPackageDefinition(definition).claviger.v1.Crypto)(addr, credentials, options);
 const callBare = (method, request) => promisify(stub[method]).call(stub, request, { deadline: Date.now() + 10_000 });
 
 /** Prints the median ratio of short turns, so that both sides meet the same load of the machine. */

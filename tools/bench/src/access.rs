@@ -24,7 +24,10 @@ pub async fn measure_access_files(plan: &BenchPlan, results: &mut BenchResults) 
             fs::write(folder.join(format!("t{number}.toml")), format_file(number))?;
         }
 
+        // `diff` reports a tenant that has grants and no file.
         let command = cluster.cli_as(&cluster.administrator);
+        command.must(&["access", "export", "--tenant", "default", "--out", &folder.to_string_lossy()])?;
+
         let measure_seconds = |verb: &str| {
             let started = Instant::now();
             command.must(&["access", verb, &folder.to_string_lossy()]).map(|_| started.elapsed().as_secs_f64())
