@@ -63,6 +63,8 @@ impl Situation {
             // A commit waits only for a majority, so the other followers can lag by several syncs. The library then calls a second
             // node. Other clients wait for their timeout, as they do for a lost node.
             Situation::SlowDisks => (6_000, 6_000, 12_000),
+            // The election comes first. Then a change has the same time as on slow disks.
+            Situation::SlowElection if client == ClientKind::LibraryWrite => (30_000, 30_000, 30_000),
             // An election takes about ten syncs, one after another.
             Situation::SlowElection => (20_000, 20_000, 20_000),
             // The library's deadline.
@@ -305,18 +307,29 @@ mod tests {
         assert_violation(&check(ClientKind::LibraryEncrypt, 21_000..27_100), "slow-disks is 6.00 s");
     }
 
+    /// A fault lasts from 20 s to 55 s. The only call begins at 21 s.
+    fn check_one_long_call(client: ClientKind, class: FaultClass, ended_ms: u64) -> CheckerVerdict {
+        let call = Call { ended: ended_ms * MILLISECOND, ..successful_call(client, Operation::Encrypt, 21_000) };
+
+        let mut history = single_node_history([call], Default::default());
+        history.faults.push(fault_of_node_1(class, 20_000..55_000));
+        check(&history).0
+    }
+
     #[test]
     fn slow_disks_still_limit_plain_grpc_and_changes() {
-        let check_with = |client, ended_ms: u64| {
-            let call = Call { ended: ended_ms * MILLISECOND, ..successful_call(client, Operation::Encrypt, 21_000) };
+        let check = |client, ended_ms| check_one_long_call(client, FaultClass::SlowDisks, ended_ms);
+        assert_violation(&check(ClientKind::Grpcio, 33_100), "slow-disks is 12.00 s");
+        assert_valid(&check(ClientKind::LibraryWrite, 41_000));
+        assert_violation(&check(ClientKind::LibraryWrite, 41_100), "slow-disks is 20.00 s");
+    }
 
-            let mut history = single_node_history([call], Default::default());
-            history.faults.push(fault_of_node_1(FaultClass::SlowDisks, 20_000..45_000));
-            check(&history).0
-        };
-        assert_violation(&check_with(ClientKind::Grpcio, 33_100), "slow-disks is 12.00 s");
-        assert_valid(&check_with(ClientKind::LibraryWrite, 41_000));
-        assert_violation(&check_with(ClientKind::LibraryWrite, 41_100), "slow-disks is 20.00 s");
+    #[test]
+    fn slow_election_gives_changes_more_time_than_encryptions() {
+        let check = |client, ended_ms| check_one_long_call(client, FaultClass::SlowElection, ended_ms);
+        assert_violation(&check(ClientKind::LibraryEncrypt, 41_100), "slow-election is 20.00 s");
+        assert_valid(&check(ClientKind::LibraryWrite, 51_000));
+        assert_violation(&check(ClientKind::LibraryWrite, 51_100), "slow-election is 30.00 s");
     }
 
     #[test]

@@ -22,6 +22,8 @@ const DAMAGE_TARGETS: [DamageTarget; 3] = [DamageTarget::WriteAhead, DamageTarge
 const SLOW_SYNC_MS: [u32; 3] = [150, 400, 1_000];
 /// Longer than any gap that the checker allows on slow disks.
 const SLOW_TIME: Duration = Duration::from_secs(25);
+/// Longer than any gap that the checker allows for an election on slow disks.
+const SLOW_ELECTION_TIME: Duration = Duration::from_secs(35);
 /// How long a node may take to end after a write has failed.
 const EXIT_TIME_MAX: Duration = Duration::from_secs(2);
 /// Enough for the writes of some minutes, but less than the 32 MiB that a node wants before it rewrites its database.
@@ -130,7 +132,7 @@ pub(super) fn slow_down_all_and_kill_leader(runner: &mut FaultRunner) -> Result<
 
     delay_syncs(runner, sync_ms)?;
     runner.cluster.kill_nodes(&[leader])?;
-    interrupt::sleep(SLOW_TIME)?;
+    interrupt::sleep(SLOW_ELECTION_TIME)?;
 
     let took_effect = end_sync_delay(runner)?;
     runner.cluster.start_nodes(&[leader])?;
