@@ -1,7 +1,7 @@
 //! A relay between two regions. It forwards every byte after the one-way delay, and can be narrow or out of order.
 
 use crate::error::{ErrorContext, Result};
-use socket2::{SockFilter, SockRef, Socket};
+use socket2::{SockRef, Socket};
 use std::net::SocketAddrV4;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,8 +19,8 @@ const PIECE_BYTES: usize = 64 << 10;
 const PIECES_MAX: usize = 1_024;
 /// Connections take turns on a narrow link, each with this many bytes.
 const PACKET_BYTES: usize = 1_500;
-/// A program of classic BPF: `ret #0`.
-const DROP_EVERY_PACKET: [SockFilter; 1] = [SockFilter::new(0x06, 0, 0, 0)];
+/// Linux sends packets with a TTL of 64, so a socket that requires this one drops them all. A packet filter would need CAP_NET_ADMIN.
+const UNREACHED_TTL: u32 = 255;
 
 /// The link between the regions.
 #[derive(Default)]
@@ -79,15 +79,17 @@ impl RegionLink {
         sleep_until(begins).await;
     }
 
-    /// Completes only if the kernel refuses a filter.
-    async fn drop_packets_during_outages(&self, sockets: &[Socket]) -> std::io::Result<()> {
+    /// Never completes.
+    async fn drop_packets_during_outages(&self, sockets: &[Socket]) {
         let mut outage = self.outage.subscribe();
-        while outage.wait_for(|is_out| *is_out).await.is_ok() {
-            sockets.iter().try_for_each(|socket| socket.attach_filter(&DROP_EVERY_PACKET))?;
-            drop(outage.wait_for(|is_out| !*is_out).await);
-            sockets.iter().try_for_each(Socket::detach_filter)?;
+        loop {
+            // Also without an outage, because an accepted socket inherits the option from the listener.
+            let min_ttl = if *outage.borrow_and_update() { UNREACHED_TTL } else { 0 };
+            for socket in sockets {
+                socket.set_min_ttl_v4(min_ttl).expect("Linux lets every user set IP_MINTTL");
+            }
+            outage.changed().await.expect("the link owns the sender");
         }
-        Ok(())
     }
 }
 
@@ -110,7 +112,7 @@ impl Relay {
             };
             tokio::select! {
                 () = accept => {}
-                _ = link.drop_packets_during_outages(&sockets) => {}
+                () = link.drop_packets_during_outages(&sockets) => {}
             }
         });
         Ok(Relay { task })
@@ -136,9 +138,10 @@ async fn relay_connection(caller: TcpStream, node: SocketAddrV4, link: Arc<Regio
         tokio::join!(forward_with_delay(from_caller, to_node, &link), forward_with_delay(from_node, to_caller, &link))
     };
     tokio::select! {
-        _ = forward => Ok(()),
-        failed = link.drop_packets_during_outages(&sockets) => failed,
+        _ = forward => {}
+        () = link.drop_packets_during_outages(&sockets) => {}
     }
+    Ok(())
 }
 
 async fn forward_with_delay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: &RegionLink) {
