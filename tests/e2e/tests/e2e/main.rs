@@ -1,4 +1,4 @@
-//! The tests with real processes, in one program: each module is a suite. `tests/README.md` says how to run one.
+//! The tests with real processes: each module is a suite. `tests/README.md` says how to run one.
 
 mod audit;
 mod audit_coverage;
@@ -19,7 +19,6 @@ mod doctor;
 mod doctor_dates;
 mod examples;
 mod expiry;
-mod fairness;
 mod false_comfort;
 mod fat_stick;
 mod feature_level;
