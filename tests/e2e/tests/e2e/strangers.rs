@@ -26,6 +26,18 @@ const BURST_RECORDS: u64 = 1_000;
 /// Ten more a second, one a second for each kind of refusal beyond those, and the node's own records.
 const RECORDS_PER_SECOND_MAX: u64 = 20;
 
+/// Opens connections that send nothing, before their handshake or after it. They stay open until the result is dropped.
+async fn connect_idle_strangers(cluster: &ProcessCluster, port: TokenPort) -> impl Sized {
+    let address = cluster.nodes[0].token_addresses().unwrap().of_port(port);
+    let silent = open_silent_connections(address, IDLE_STRANGERS).await.unwrap();
+
+    let (protocol, mut idle) = (if port == TokenPort::Grpc { "h2" } else { "http/1.1" }, Vec::new());
+    for _ in 0..IDLE_STRANGERS {
+        idle.push(connect_tls(address, &cluster.callers.cert_path(), None, protocol.as_bytes()).await.unwrap());
+    }
+    (silent, idle)
+}
+
 /// Connects and sends a bad credential, until the node has refused it often enough. The node may evict a stranger first.
 async fn send_bad_credential(cluster: &ProcessCluster, port: TokenPort, bad: &CreatedCredential) {
     let try_once = async || -> Result<_> { TokenCaller::connect(cluster, 1, port).await?.encrypt(TEST_KEY, bad).await };
@@ -64,16 +76,17 @@ fn flood_of_strangers_leaves_known_callers_served_and_adds_few_audit_records() {
         let (began, records_before) = (Instant::now(), verify_audit_log_of_node(&cluster, 1).unwrap());
 
         let is_flood_over = Cell::new(false);
-        let flood = join_all(TokenPort::ALL.map(async |port| {
-            let address = cluster.nodes[0].token_addresses().unwrap().of_port(port);
-            let _silent = open_silent_connections(address, IDLE_STRANGERS).await.unwrap();
-            let (protocol, mut idle) = (if port == TokenPort::Grpc { "h2" } else { "http/1.1" }, Vec::new());
-            for _ in 0..IDLE_STRANGERS {
-                idle.push(connect_tls(address, &cluster.callers.cert_path(), None, protocol.as_bytes()).await.unwrap());
-            }
-            let bad = [&wrong_secret, &unknown_id].into_iter().cycle().take(ACTIVE_STRANGERS);
-            join_all(bad.map(|bad| send_bad_credential(&cluster, port, bad))).await;
-        }));
+        let flood = async {
+            // All of this runs in one task. The active strangers of one port would starve a handshake at another, and the node ends
+            // a handshake after five seconds. So the idle strangers of all ports connect first.
+            let _idle = join_all(TokenPort::ALL.map(|port| connect_idle_strangers(&cluster, port))).await;
+            join_all(TokenPort::ALL.map(|port| {
+                let bad = [&wrong_secret, &unknown_id].into_iter().cycle().take(ACTIVE_STRANGERS);
+                join_all(bad.map(|bad| send_bad_credential(&cluster, port, bad)))
+            }))
+            .await;
+            is_flood_over.set(true);
+        };
         let call_as_known_callers = async {
             let mut calls = 0;
             while !is_flood_over.get() {
@@ -85,10 +98,6 @@ fn flood_of_strangers_leaves_known_callers_served_and_adds_few_audit_records() {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
             calls
-        };
-        let flood = async {
-            flood.await;
-            is_flood_over.set(true);
         };
         let (good_calls, ()) = tokio::join!(call_as_known_callers, flood);
 
